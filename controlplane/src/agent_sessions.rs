@@ -150,8 +150,11 @@ impl Sessions {
 
     /// Tells the agent to end a task, and its caller that it has failed.
     pub(crate) fn cancel(&self, node: NodeId, number: u64) {
-        let report =
-            Report::Failed(wire::TaskFailed { reason: "called-off".to_owned(), text: "it was cancelled".to_owned() });
+        let report = Report::Failed(wire::TaskFailed {
+            reason: "called-off".to_owned(),
+            text: "it was cancelled".to_owned(),
+            field: String::new(),
+        });
         let mut table = self.table();
         table.long_tasks.note(number, Some(&report));
         if let Some(open) = table.open.get_mut(&node)

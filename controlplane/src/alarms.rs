@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 
 use cluster::query::placement::NoStandby;
 use cluster::{
-    Alarm, AlarmKind, Brake, ContainerId, Event, FenceCause, Health, Intent, Node, NodeId, Order, Proof, Span, State,
-    Trigger, WallTime,
+    Alarm, AlarmKind, AlarmText, Brake, ContainerId, Event, FenceCause, Health, Intent, Node, NodeId, Order, Proof,
+    Span, State, Trigger, WallTime,
 };
 use proto::convert::view;
 use proto::convert::view::briefs::{Glance, faults};
@@ -33,11 +33,13 @@ pub fn all(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     let expected = || state.nodes().filter(|node| !matches!(node.intent, Intent::Maintenance { .. }));
     alarms.extend(named(AlarmKind::NODE_DOWN, expected().filter_map(|it| lost(state, it, failovers.get(&it.id)))));
     let off = expected().filter(|node| has_left(node));
-    alarms
-        .extend(named(AlarmKind::NODE_OFF, off.map(|it| (it.name.to_string(), format!("{} was shut down", it.name)))));
+    alarms.extend(named(
+        AlarmKind::NODE_OFF,
+        off.map(|it| (it.name.to_string(), AlarmText::new(format!("{} was shut down", it.name)))),
+    ));
     let faulty = expected().filter(|node| node.up().is_some()).filter_map(|node| {
-        let faults = faults(state, node);
-        (!faults.is_empty()).then(|| (node.name.to_string(), format!("{} {}", node.name, faults.join("; "))))
+        let mut faults = faults(state, node).into_iter();
+        Some((node.name.to_string(), faults.next()?.said_of(&node.name).then_all(faults)))
     });
     alarms.extend(named(AlarmKind::NODE_FAULT, faulty));
     let sight = sight(&active.handle);
@@ -46,11 +48,14 @@ pub fn all(active: &ActiveMember, state: &State) -> Vec<Alarm> {
         // The whole view also says what it waits for. Only those that are named need it.
         let shown = (place < NAMED_MAX).then(|| view::container(state, container, |node| sight(node).suspect));
         let name = &container.spec.name;
-        (name.to_string(), format!("container {name} is in trouble: {}", shown.unwrap_or_default().text))
+        (
+            name.to_string(),
+            AlarmText::new(format!("container {name} is in trouble")).because(shown.unwrap_or_default().text),
+        )
     });
     alarms.extend(named(AlarmKind::CONTAINER_DOWN, troubled));
     let away = state.members().filter(|member| !active.handle.reaches(member.id));
-    let away = away.map(|it| (it.name.to_string(), format!("member {} cannot be reached", it.name)));
+    let away = away.map(|it| (it.name.to_string(), AlarmText::new(format!("member {} cannot be reached", it.name))));
     alarms.extend(named(AlarmKind::MEMBER_UNREACHABLE, away));
     alarms.retain(|alarm| !cluster::query::shutdown::explains(state, alarm.kind));
     alarms.sort_by_key(|alarm| alarm.kind.rank());
@@ -61,15 +66,20 @@ pub fn all(active: &ActiveMember, state: &State) -> Vec<Alarm> {
 pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     let (status, mut alarms) = (active.handle.status(), Vec::new());
     if let Brake::On { silent, of, .. } = state.brake() {
-        alarms.push(AlarmKind::BRAKE.in_general(format!(
-            "the brake holds back time-based fencing: {silent} of {of} nodes fell silent together; check the network, \
-             then `quoratectl cluster release-brake`"
-        )));
+        alarms.push(
+            AlarmKind::BRAKE.in_general(
+                AlarmText::new("the brake holds back time-based fencing")
+                    .because(format!("{silent} of {of} nodes fell silent together"))
+                    .then("check the network, then `quoratectl cluster release-brake`"),
+            ),
+        );
     }
     for (node, seen) in &status.nodes {
         if let (Some(why), Some(node)) = (&seen.held_back, state.node(*node)) {
             let (name, silence) = (&node.name, seen.silent_for);
-            let text = format!("{name} has been silent for {silence}, and its containers are not failed over: {why}");
+            let text =
+                AlarmText::new(format!("{name} has been silent for {silence}, and its containers are not failed over"))
+                    .because(why);
             alarms.push(AlarmKind::FAILOVER_HELD_BACK.about(name, text));
         }
     }
@@ -86,7 +96,9 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     alarms.extend(cluster::planner::misplaced(state));
     alarms.extend(cluster::leader::alarms(state, &active.hindrances.all()));
     let dhcp = active.hindrances.of_leases();
-    let dhcp = dhcp.into_iter().filter_map(|(id, fault)| Some((state.container(id)?.spec.name.to_string(), fault)));
+    let dhcp = dhcp
+        .into_iter()
+        .filter_map(|(id, fault)| Some((state.container(id)?.spec.name.to_string(), AlarmText::new(fault))));
     alarms.extend(named(AlarmKind::DHCP_FAILED, dhcp));
     alarms.extend(named(AlarmKind::INTERFACE_DOWN, interfaces_down(state)));
     alarms.extend(named(AlarmKind::ADDRESS_MISSING, cluster::query::evidence::addresses_missing(state)));
@@ -94,33 +106,39 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     alarms.extend(named(AlarmKind::WRONG_CLOCK, wrong_clocks(active, state).into_iter()));
     let standby = active.handle.without_standby();
     let unprotected = standby.iter().filter(|it| it.is_fault).map(|NoStandby { container, reason, .. }| {
-        (container.to_string(), format!("{container} cannot fail over: {reason}"))
+        (container.to_string(), AlarmText::new(format!("{container} cannot fail over")).because(reason))
     });
     alarms.extend(named(AlarmKind::NO_STANDBY, unprotected));
     let blocked =
         state.handovers().filter(|it| it.assignment().is_some_and(|held| matches!(held.order, Order::Blocked { .. })));
     let stuck = blocked.map(|it| &it.spec.name);
-    let stuck =
-        stuck.map(|it| (it.to_string(), format!("the move of {it} is stuck: the node it leaves does not stop it")));
+    let stuck = stuck.map(|it| {
+        (
+            it.to_string(),
+            AlarmText::new(format!("the move of {it} is stuck")).because("the node it leaves does not stop it"),
+        )
+    });
     alarms.extend(named(AlarmKind::MOVE_STUCK, stuck));
     let overdue = status.overdue_stops.iter().filter_map(|id| state.container(*id)).filter_map(|container| {
         let (name, node) = (&container.spec.name, &state.node(container.assignment()?.node)?.name);
-        Some((name.to_string(), format!("{node} has not stopped {name} in time; if it hangs there, reboot {node}")))
+        Some((
+            name.to_string(),
+            AlarmText::new(format!("{node} has not stopped {name} in time"))
+                .then(format!("if it hangs there, reboot {node}")),
+        ))
     });
     alarms.extend(named(AlarmKind::STOP_OVERDUE, overdue));
     if status.leader == Some(status.id) && active.handle.planner_has_failed.load(Ordering::Relaxed) {
-        let text =
-            "the planner fails, so nothing is placed or failed over: see the log of the leader, and report the bug";
+        let text = AlarmText::new("the planner fails, so nothing is placed or failed over")
+            .because("see the log of the leader, and report the bug");
         alarms.push(AlarmKind::PLANNER_FAILED.in_general(text));
     }
     alarms.extend(active.handle.levels().below(state, proto::FEATURE_LEVEL).map(|older| {
-        let text = format!(
-            "member {} runs an older version: new features are refused until it is upgraded or removed",
-            older.name
-        );
+        let text = AlarmText::new(format!("member {} runs an older version", older.name))
+            .because("new features are refused until it is upgraded or removed");
         AlarmKind::MEMBER_OUTDATED.in_general(text)
     }));
-    let no_room = |gap| format!("there is not enough failover capacity for the loss of a node: {gap}");
+    let no_room = |gap| AlarmText::new("there is not enough failover capacity for the loss of a node").because(gap);
     alarms.extend(active.handle.gap().map(|gap| AlarmKind::NO_RESERVE.in_general(no_room(gap))));
     alarms.extend(cluster::query::shutdown::alarm(state));
     alarms.retain(|alarm| !cluster::query::shutdown::explains(state, alarm.kind));
@@ -128,7 +146,7 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
 }
 
 /// Returns the text of an alarm for each machine whose wall clock is far from the majority's, by its name.
-fn wrong_clocks(active: &ActiveMember, state: &State) -> BTreeMap<String, String> {
+fn wrong_clocks(active: &ActiveMember, state: &State) -> BTreeMap<String, AlarmText> {
     let (status, now) = (active.handle.status(), clock::lease_clock());
     let Some(date) = status.agreed_date.map(|reading| reading.at(now)) else { return BTreeMap::new() };
     let members = status.clocks.iter().filter_map(|(id, reading)| Some((&state.member(*id)?.name, *reading)));
@@ -137,8 +155,9 @@ fn wrong_clocks(active: &ActiveMember, state: &State) -> BTreeMap<String, String
         let time = reading.at(now);
         let (error, side) = if time > date { (time.since(date), "ahead of") } else { (date.since(time), "behind") };
         let text = || {
-            let error = cluster::query::volumes::time_text(error.as_millis() / 1_000);
-            format!("the clock of {name} is {error} {side} the cluster's date; run `timedatectl set-ntp true` there")
+            let error = cluster::model::reason::Estimate(error.as_millis() / 1_000);
+            AlarmText::new(format!("the clock of {name} is {error} {side} the cluster's date"))
+                .then("run `timedatectl set-ntp true` there")
         };
         (error > CLOCK_ERROR_MAX).then(|| (name.to_string(), text()))
     });
@@ -157,7 +176,10 @@ fn inside_containers(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     if let Some(kind) = alarms.get(NAMED_MAX).map(|alarm| alarm.kind) {
         let more = alarms.split_off(NAMED_MAX).len();
         alarms.push(
-            kind.in_general(format!("{more} more file systems are low on space: see `quoratectl container stats`")),
+            kind.in_general(
+                AlarmText::new(format!("{more} more file systems are low on space"))
+                    .because("see `quoratectl container stats`"),
+            ),
         );
     }
     let now = clock::cluster_time(state);
@@ -165,7 +187,7 @@ fn inside_containers(active: &ActiveMember, state: &State) -> Vec<Alarm> {
         let (name, kills) = (&container.spec.name, container.open_oom_kills(now)?.text());
         let remedy =
             format!("check its services, and raise its memory or run `quoratectl container reset-budget {name}`");
-        Some((name.to_string(), format!("{name} ran out of memory: {kills}; {remedy}")))
+        Some((name.to_string(), AlarmText::new(format!("{name} ran out of memory")).because(kills).then(remedy)))
     });
     alarms.extend(named(AlarmKind::OUT_OF_MEMORY, killed));
     alarms
@@ -175,12 +197,15 @@ fn inside_containers(active: &ActiveMember, state: &State) -> Vec<Alarm> {
 fn of_migrations(state: &State) -> Vec<Alarm> {
     let losses = state.containers().filter_map(|container| {
         let (name, text) = (&container.spec.name, cluster::query::moves::loss_text(container)?);
-        Some((name.to_string(), format!("{name} has not migrated unharmed: {text}")))
+        Some((name.to_string(), AlarmText::new(format!("{name} has not migrated unharmed")).because(text)))
     });
     let broken = state.nodes().filter(|node| node.up().is_some()).filter_map(|node| {
         let report = state.node_report(node.id).map(|kept| &kept.report).filter(|report| report.live.is_broken)?;
         let (name, fault) = (&node.name, &report.machine.checkpoint_fault);
-        Some((name.to_string(), format!("containers move to and from {name} by restart only: {fault}")))
+        Some((
+            name.to_string(),
+            AlarmText::new(format!("containers move to and from {name} by restart only")).because(fault),
+        ))
     });
     [named(AlarmKind::MIGRATION_LOSS, losses), named(AlarmKind::MIGRATION_BROKEN, broken)].concat()
 }
@@ -188,8 +213,8 @@ fn of_migrations(state: &State) -> Vec<Alarm> {
 /// Returns the fencings and containers that wait until a person confirms that their node is off.
 pub fn waiting_for_you(state: &State) -> impl Iterator<Item = Alarm> {
     let fencing = |node: &Node| {
-        let text =
-            format!("{} is silent and cannot be fenced without you: {}", node.name, view::awaits_operator(node)?);
+        let text = AlarmText::new(format!("{} is silent and cannot be fenced without you", node.name))
+            .because(view::awaits_operator(node)?);
         Some(AlarmKind::AWAITS_OPERATOR.about(&node.name, text))
     };
     let kept = |node: &Node| {
@@ -199,7 +224,7 @@ pub fn waiting_for_you(state: &State) -> impl Iterator<Item = Alarm> {
 }
 
 /// Returns the name of each system that has left an interface down, with the text of its alarm.
-fn interfaces_down(state: &State) -> impl Iterator<Item = (String, String)> {
+fn interfaces_down(state: &State) -> impl Iterator<Item = (String, AlarmText)> {
     let reports = state.nodes().filter_map(|node| Some((node.id, &state.node_report(node.id)?.report)));
     reports.flat_map(move |(node, report)| {
         report.interfaces_down.iter().filter_map(move |(id, interface)| {
@@ -207,17 +232,22 @@ fn interfaces_down(state: &State) -> impl Iterator<Item = (String, String)> {
             container.assignment().filter(|held| held.node == node && held.order == Order::Run)?;
             let name = &container.spec.name;
             let next = format!("check its network settings with `quoratectl container exec {name}`, or restart it");
-            Some((name.to_string(), format!("{name} runs, but its interface {interface} is down; {next}")))
+            Some((
+                name.to_string(),
+                AlarmText::new(format!("{name} runs, but its interface {interface} is down")).then(next),
+            ))
         })
     })
 }
 
 /// Returns an alarm for each of the first subjects with their texts, and one for the others.
-fn named(kind: AlarmKind, mut all: impl Iterator<Item = (String, String)>) -> Vec<Alarm> {
+fn named(kind: AlarmKind, mut all: impl Iterator<Item = (String, AlarmText)>) -> Vec<Alarm> {
     let mut alarms: Vec<Alarm> =
         all.by_ref().take(NAMED_MAX).map(|(subject, text)| kind.about(subject, text)).collect();
     let more = all.count();
-    alarms.extend((more > 0).then(|| kind.in_general(format!("{more} more alarms of kind {}", kind.name))));
+    alarms.extend(
+        (more > 0).then(|| kind.in_general(AlarmText::new(format!("{more} more alarms of kind {}", kind.name)))),
+    );
     alarms
 }
 
@@ -258,7 +288,7 @@ fn failovers(batches: &[Arc<Batch>]) -> BTreeMap<NodeId, Failover> {
 }
 
 /// Returns the subject and the text of the alarm for a node that is lost, or was a moment ago.
-fn lost(state: &State, node: &Node, failover: Option<&Failover>) -> Option<(String, String)> {
+fn lost(state: &State, node: &Node, failover: Option<&Failover>) -> Option<(String, AlarmText)> {
     let fate = match node.health {
         Health::Up { .. } if failover.is_some() => "was lost and is back",
         Health::Fencing { .. } | Health::Fenced { .. } if !has_left(node) => "is down",
@@ -268,7 +298,7 @@ fn lost(state: &State, node: &Node, failover: Option<&Failover>) -> Option<(Stri
     let outcome = failover.filter(|it| !it.running.is_empty()).map(|it| {
         let after = it.lease_ended.map(|ended| format!(" after about {}", lease + it.last_start.since(ended)));
         let (count, after) = (it.running.len(), after.unwrap_or_default());
-        format!("; {count} {} again{after}", if count == 1 { "container runs" } else { "containers run" })
+        format!("{count} {} again{after}", if count == 1 { "container runs" } else { "containers run" })
     });
-    Some((node.name.to_string(), format!("{} {fate}{}", node.name, outcome.unwrap_or_default())))
+    Some((node.name.to_string(), AlarmText::new(fate).said_of(&node.name).then_all(outcome)))
 }

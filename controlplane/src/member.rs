@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use cluster::{ClusterId, MemberId, Name, Profile};
+use cluster::{AlarmText, ClusterId, MemberId, Name, Profile};
 use proto::{Problem, v1};
 use tokio::sync::oneshot;
 use tonic::Code;
@@ -168,19 +168,15 @@ pub enum Order {
 impl ActiveMember {
     /// Says so if this member has no majority, and its machine lacks the address at which the others look for it. With a
     /// majority that is no fault: the address may be forwarded. Also says so if the machine seems to be a clone.
-    pub fn lost_address(&self) -> Option<String> {
+    pub fn lost_address(&self) -> Option<AlarmText> {
         if self.credentials.is_copy.load(std::sync::atomic::Ordering::Relaxed) {
-            return Some(tls::Fingerprint::OF_A_COPY.to_owned());
+            return Some(AlarmText::new(tls::Fingerprint::MAY_BE_A_COPY).then(tls::Fingerprint::REMEDY));
         }
         let view = self.handle.view();
         let own = view.state.as_ref().filter(|_| view.has_lost_majority)?.member(self.handle.id)?;
         let present: Vec<IpAddr> = if_addrs::get_if_addrs().ok()?.iter().map(if_addrs::Interface::ip).collect();
         lacks_all(&own.peer_address, &present).then(|| {
-            format!(
-                "the machine of member {} lacks its registered address {}: if the site has new addresses, run \
-                 `quoratectl reconnect ADDRESS…` with those of the members, as root on each machine",
-                own.name, own.peer_address
-            )
+            AlarmText::new(format!("the machine of member {} lacks its registered address {}", own.name, own.peer_address)).because("if the site has new addresses, run `quoratectl reconnect ADDRESS…` with those of the members, as root on each machine")
         })
     }
 }

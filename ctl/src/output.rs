@@ -203,6 +203,12 @@ pub fn cores(millis: u64) -> String {
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
+/// Returns how full a file system is.
+pub fn space(it: proto::v1::VolumeUsage) -> String {
+    let inodes = if it.inodes > 0 { format!(", {} of {} inodes", it.used_inodes, it.inodes) } else { String::new() };
+    format!("{} of {} used{inodes}", memory(it.used_bytes), memory(it.bytes))
+}
+
 /// Returns a size in the largest unit that gives at least 1: `1.5 GiB`.
 pub fn memory(bytes: u64) -> String {
     const UNITS: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];

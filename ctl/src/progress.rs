@@ -106,27 +106,16 @@ struct Told(BTreeSet<String>);
 impl Told {
     /// Returns `line` with "the same reason" in place of an explanation, behind a colon, that was printed already.
     fn shortened(&mut self, line: &str) -> String {
-        let (line, mut short) = (without_attempt(line), None);
+        let mut short = None;
         for (at, _) in line.match_indices(": ") {
             let (before, explanation) = line.split_at(at + 2);
-            // Epochs, as in `c1/e6`, are no part of the explanation.
-            let same = explanation.split("/e").map(|part| part.trim_start_matches(|it: char| it.is_ascii_digit()));
-            let is_new = explanation.len() < EXPLANATION_MIN || self.0.insert(same.collect());
+            let is_new = explanation.len() < EXPLANATION_MIN || self.0.insert(explanation.to_owned());
             if !is_new && short.is_none() {
                 short = Some(format!("{before}the same reason"));
             }
         }
-        short.unwrap_or(line)
+        short.unwrap_or_else(|| line.to_owned())
     }
-}
-
-/// Removes the part `start c1/e6: `, with which an agent names the id and epoch of a failed start.
-fn without_attempt(line: &str) -> String {
-    let is_attempt = |part: &str| {
-        let numbers = part.strip_prefix("start c").and_then(|rest| rest.split_once("/e"));
-        numbers.is_some_and(|(id, epoch)| id.parse::<u64>().is_ok() && epoch.parse::<u64>().is_ok())
-    };
-    line.split(": ").filter(|part| !is_attempt(part)).collect::<Vec<_>>().join(": ")
 }
 
 impl Drop for Progress {
@@ -156,12 +145,10 @@ mod tests {
     fn what_fails_everywhere_is_explained_once() {
         let mut told = Told::default();
         let mut said = |line: &str| told.shortened(line);
-        let first = "web e1 closed on node-1: start failed: start c1/e1: executable file `/x` not found in $PATH";
-        assert_eq!(said(first), first.replace("start c1/e1: ", ""));
+        let first = "web e1 closed on node-1: start failed: executable file `/x` not found in $PATH";
+        assert_eq!(said(first), first);
         assert_eq!(
-            said(
-                "starting web: unplaced: could not start on node-1: start c1/e1: executable file `/x` not found in $PATH"
-            ),
+            said("starting web: unplaced: could not start on node-1: executable file `/x` not found in $PATH"),
             "starting web: unplaced: could not start on node-1: the same reason"
         );
         let second = first.replace("e1", "e2").replace("node-1", "node-2");

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use clap::{CommandFactory, Parser, Subcommand};
 use cluster::{Generation, Span};
+use template::copy::NoDirectory;
 use tracing_subscriber::EnvFilter;
 
 use crate::agent::{self, Ended};
@@ -233,7 +234,9 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("quorate-agent: {error:#}");
-            ExitCode::FAILURE
+            let cause = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+            let lacks_directory = cause.is_some_and(|cause| cause.is::<NoDirectory>());
+            if lacks_directory { NoDirectory::EXIT_CODE.into() } else { ExitCode::FAILURE }
         }
     }
 }

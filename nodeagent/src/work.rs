@@ -20,6 +20,7 @@ use tokio::sync::{Semaphore, mpsc};
 use crate::chain;
 use crate::host::clock;
 use crate::host::error::{DriverError, StepError};
+use crate::host::names::name_of;
 use crate::runtime::check::Unsuited;
 use crate::storage::StorageError;
 use crate::storage::claims::ClaimFault;
@@ -122,6 +123,9 @@ impl From<WorkError> for NotStarted {
             WorkError::Storage(StorageError::Claim(claim)) if !matches!(claim.fault, ClaimFault::Storage { .. }) => {
                 NotStarted::Claim(chain(&error))
             }
+            // The report names the container and the epoch already.
+            WorkError::Driver(DriverError::Runtime { reason, .. }) => NotStarted::Failed(reason.clone()),
+            WorkError::Driver(DriverError::Starter { source, .. }) => NotStarted::Failed(chain(source)),
             _ => NotStarted::Failed(chain(&error)),
         }
     }
@@ -268,7 +272,12 @@ impl Work {
                 Ok(true) => work.ended(key, Happened::Abandoned),
                 Ok(false) => {}
                 Err(error) => {
-                    tracing::warn!(container = %key.0, epoch = %key.1, error = chain(&error), "cannot abandon it; trying again")
+                    tracing::warn!(
+                        container = name_of(key.0),
+                        epoch = key.1.0,
+                        error = chain(&error),
+                        "cannot abandon it; trying again"
+                    )
                 }
             }
             work.abandoning().remove(&key);
@@ -355,7 +364,12 @@ impl Work {
                     let driver = work.driver.clone();
                     // The stop that is under way reports the result.
                     if let Err(error) = blocking(move || driver.stop(key, left(until))).await {
-                        tracing::warn!(container = %key.0, epoch = %key.1, error = chain(&error), "a stop with a shorter grace failed; the first one goes on");
+                        tracing::warn!(
+                            container = name_of(key.0),
+                            epoch = key.1.0,
+                            error = chain(&error),
+                            "a stop with a shorter grace failed; the first one goes on"
+                        );
                     }
                 });
             }
@@ -428,12 +442,11 @@ impl Work {
             }
             Operation::Resize { epoch, resources } => {
                 if let Err(error) = self.work(move || driver.resize((container, epoch), resources)).await {
-                    tracing::warn!(%container, %epoch, %resources, error = chain(&error), "the limits of this container stay as they are until its next start");
+                    tracing::warn!(container = name_of(container), epoch = epoch.0, %resources, error = chain(&error), "the limits of this container stay as they are until its next start");
                 }
                 return;
             }
         };
-        tracing::debug!(%container, %epoch, ?what, "carried out");
         let _ = self.inputs.send(Input::Happened { container, epoch, what });
     }
 

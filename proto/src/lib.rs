@@ -10,6 +10,7 @@ pub mod level;
 pub mod log;
 mod log_filter;
 mod nearest;
+pub mod program_output;
 pub mod snapshot;
 pub mod ssh_keys;
 

@@ -123,8 +123,11 @@ pub const WAYS_BACK: u32 = 17;
 /// frame, and report addresses that systems lack.
 pub const SITE: u32 = 17;
 
+/// Reasons are stored and hashed as data, not as sentences.
+pub const REASONS: u32 = 18;
+
 /// The highest level that this build reads.
-pub const NEWEST: u32 = 17;
+pub const NEWEST: u32 = 18;
 
 /// A value that is stored or sent.
 pub trait Level {

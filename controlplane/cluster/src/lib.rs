@@ -5,6 +5,8 @@
 //! This crate keeps the first promise of the cluster: a container is assigned to at most one node, and an assignment
 //! ends only by a closed epoch or by a receipt that covers it. `invariants::check` proves that after every step of every
 //! test.
+//!
+//! The modules are layers, and each uses only those declared before it. See docs/internals/architecture.md.
 
 pub mod level;
 pub mod model;
@@ -57,6 +59,7 @@ pub use model::notification::*;
 pub use model::planned_work::*;
 pub use model::port::*;
 pub use model::privileges::*;
+pub use model::reason::{Reason, StoredReason};
 pub use model::rebalancing::*;
 pub use model::rejection::Rejection;
 pub use model::repairs::*;

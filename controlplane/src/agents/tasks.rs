@@ -146,13 +146,24 @@ pub async fn answer(
 /// Waits for the result of a task, and passes its progress on. Dropping the future cancels the task.
 pub async fn last_report(
     node: &Name,
+    awaited: Awaited,
+    on_progress: impl Fn(wire::TaskProgress),
+) -> Result<Report, Problem> {
+    match last_word(node, awaited, on_progress).await? {
+        Report::Failed(failed) => Err(failed_there(node, failed)),
+        report => Ok(report),
+    }
+}
+
+/// The same, but a failure on the node is a report like any other.
+pub async fn last_word(
+    node: &Name,
     mut awaited: Awaited,
     on_progress: impl Fn(wire::TaskProgress),
 ) -> Result<Report, Problem> {
     loop {
         match awaited.next().await.ok_or_else(|| session_over(node))? {
             Report::Progress(progress) => on_progress(progress),
-            Report::Failed(failed) => return Err(failed_there(node, failed)),
             report => return Ok(report),
         }
     }
@@ -200,6 +211,7 @@ pub fn failed_there(node: &Name, failed: wire::TaskFailed) -> Problem {
     };
     let without_console = failed.reason == "no-console";
     let problem = Problem::new(code, failed.reason, format!("{node}: {}", failed.text));
+    let problem = if failed.field.is_empty() { problem } else { problem.at(failed.field) };
     match without_console {
         true => {
             problem.hint("use `quoratectl container exec` for a shell and `quoratectl container logs` for its output")

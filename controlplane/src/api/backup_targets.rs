@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 
 use super::change;
 use crate::clock;
-use crate::leader::backups::repository::{ask_any, ask_node};
+use crate::leader::backups::repository::{ask_any, open_on};
 use crate::member::ActiveMember;
 use crate::rpc::error;
 use crate::rpc::forwarding::CallContext;
@@ -59,16 +59,14 @@ impl BackupTargetService for BackupTargets {
             let state = active.handle.read().await?;
             let target = request::backup_target(&state, &asked.target).map_err(Problem::from)?;
             let nodes: Vec<_> = state.nodes().filter(|node| node.up().is_some()).collect();
-            let opened =
-                join_all(nodes.iter().map(|node| ask_node(&active, node, &target.repository, What::Open(false)))).await;
+            let opened = join_all(nodes.iter().map(|node| open_on(&active, node, &target.repository))).await;
             // The nodes have left for another leader, which repeats the check.
             if opened.iter().any(Result::is_err) && !active.handle.view().leads {
                 return Err(Failure::Moved);
             }
-            let finding = |(node, opened): (&Arc<cluster::Node>, Result<wire::BackupTaskDone, Problem>)| {
+            let finding = |(node, opened): (&Arc<cluster::Node>, Result<wire::BackupTaskDone, String>)| {
                 let node = node.name.to_string();
-                let fault =
-                    opened.as_ref().err().map(|it| it.message.trim_start_matches(&format!("{node}: ")).to_owned());
+                let fault = opened.as_ref().err().cloned();
                 v1::BackupTargetFinding {
                     node,
                     fault: fault.unwrap_or_default(),

@@ -322,8 +322,10 @@ pub(super) fn member_status(active: &ActiveMember) -> v1::StatusReply {
     reply.nodes = Some(view::node_counts(state, &sight));
     reply.containers = Some(view::container_counts(state, |node| sight(node).suspect));
     reply.brake = view::brake(state.brake());
-    reply.alarms = crate::alarms::of_status(active, state).into_iter().map(|alarm| alarm.text).collect();
-    reply.alarms.extend(active.lost_address());
+    let mut alarms = crate::alarms::of_status(active, state);
+    alarms.extend(active.lost_address().map(|text| cluster::AlarmKind::NO_MAJORITY.in_general(text)));
+    reply.alarms = alarms.iter().map(|alarm| alarm.text.to_string()).collect();
+    reply.alarm_kinds = alarms.iter().map(|alarm| alarm.kind.name.to_owned()).collect();
     reply
 }
 

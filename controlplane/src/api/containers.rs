@@ -286,14 +286,14 @@ impl ContainerService for Containers {
 fn trouble_inside(active: &ActiveMember, state: &cluster::State, container: &cluster::Container) -> Vec<String> {
     let kills = container.oom_kills.iter().map(|kills| {
         let ago =
-            cluster::query::volumes::time_text(crate::clock::cluster_time(state).since(kills.at).as_millis() / 1_000);
+            cluster::model::reason::Estimate(crate::clock::cluster_time(state).since(kills.at).as_millis() / 1_000);
         format!("it ran out of memory {ago} ago: {}", kills.text())
     });
     let room = active.usage.low_on_room(&active.handle.events).remove(&container.id).map(|fill| match fill.is_shared {
         true => {
             format!("its storage {} is {} % full", container.spec.storage, fill.bytes_percent.max(fill.inodes_percent))
         }
-        false => cluster::query::volumes::fill::of_volume(container, &fill).text,
+        false => cluster::query::volumes::fill::of_volume(container, &fill).text.to_string(),
     });
     kills.chain(room).collect()
 }

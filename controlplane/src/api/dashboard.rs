@@ -113,7 +113,13 @@ fn judge(active: &ActiveMember, state: &State, overview: &mut v1::OverviewReply)
     alarms.extend(active.lost_address().map(|text| cluster::AlarmKind::NO_MAJORITY.in_general(text)));
     let missing =
         |it: &std::sync::Arc<cluster::Container>| Some((it.spec.name.to_string(), evidence::missing(state, it)?));
+    let first_fault = |node: &std::sync::Arc<cluster::Node>| {
+        node.up()?;
+        Some((node.name.to_string(), proto::convert::view::briefs::faults(state, node).into_iter().next()?))
+    };
     let evidence = Evidence {
+        node_faults: state.nodes().filter_map(first_fault).collect(),
+        is_shut_down: state.shutdown().is_some_and(|shutdown| shutdown.stopped.is_some()),
         missing: state.containers().filter_map(missing).collect(),
         without_standby: active.handle.without_standby(),
     };

@@ -112,7 +112,10 @@ async fn begin(active: &ActiveMember, asked: &mut impl RequestStream, until: Ins
                 )
                 .into());
             } else if container.desired == cluster::Desired::Stopped {
-                container.spec.check_path_at_rest(&path).map_err(|text| Problem::invalid("copy.path", text))?;
+                container
+                    .spec
+                    .check_path_at_rest(&path)
+                    .map_err(|reason| Problem::invalid("copy.path", reason.to_string()))?;
             }
             let (node, epoch) = running(&state, container)?;
             let text = format!("copy {} {}:{path}", if is_inward { "to" } else { "from" }, container.spec.name);

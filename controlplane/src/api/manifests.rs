@@ -361,7 +361,7 @@ fn backup_target(
     let secrets =
         |it: Arc<::cluster::BackupTarget>| ::cluster::Repository { is_read_only: false, ..(*it.repository).clone() };
     if before.zip(there(scratch)).is_some_and(|(before, after)| secrets(before) != secrets(after)) {
-        let hidden = format!("{:?}", proto::convert::hidden::HIDDEN);
+        let hidden = format!("{:?}", proto::program_output::HIDDEN);
         change.fields.push(v1::FieldChange {
             field: "secrets".into(),
             before: hidden.clone(),

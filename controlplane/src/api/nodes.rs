@@ -188,7 +188,8 @@ async fn await_silence(active: &ActiveMember, state: &State, node: &Node) -> Res
         let is_heard = !seen.suspect || seen.silent.is_some_and(|age| age + terms.suspicion() < waited);
         if is_heard && waited > terms.suspicion() * 2 {
             let text = format!("{} is not down: its agent sends heartbeats", node.name);
-            let hint = view::kept_containers(now, node).unwrap_or_else(|| "check that you mean this machine".into());
+            let hint = view::kept_containers(now, node)
+                .map_or_else(|| "check that you mean this machine".into(), |it| it.to_string());
             return Err(Failure::Final(Problem::new(Code::FailedPrecondition, "node-is-heard", text).hint(hint)));
         }
         statuses.changed().await.map_err(|_| Failure::Moved)?;

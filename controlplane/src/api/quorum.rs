@@ -27,6 +27,7 @@ pub async fn quorum(active: &ActiveMember, state: &State) -> Result<v1::QuorumRe
     let judged = |node: v1::NodeLoss| if decides && !is_needed(&node) { node } else { stranded(node) };
     reply.nodes = nodes.into_iter().map(judged).collect();
     if decides && reply.survives == 0 && !reply.nodes.is_empty() {
+        reply.advice_topics.push("majority".to_owned());
         reply.advice.push(
             "until then do not lose a machine that is both node and member: without a majority nothing is started elsewhere"
                 .to_owned(),
@@ -75,13 +76,15 @@ pub fn members(active: &ActiveMember, state: &State) -> v1::QuorumReply {
         v1::MemberLoss { member: member.id.0, name: member.name.to_string(), survived, text }
     };
     let survives = (0..up.len()).rev().find(|lost| worst_case(membership, &up, *lost));
+    let (advice_topics, advice) = advice(state, &up).into_iter().map(|(topic, text)| (topic.to_owned(), text)).unzip();
     v1::QuorumReply {
         needed: small(needed),
         voters: small(membership.voters.len()),
         reachable: small(up.len()),
         survives: small(survives.unwrap_or(0)),
         losses: state.members().map(loss).collect(),
-        advice: advice(state, &up),
+        advice,
+        advice_topics,
         nodes: Vec::new(),
     }
 }
@@ -95,39 +98,47 @@ fn worst_case(membership: &Membership, up: &BTreeSet<MemberId>, lost: usize) -> 
     holds(&membership.voters) && (membership.outgoing.is_empty() || holds(&membership.outgoing))
 }
 
-fn advice(state: &State, up: &BTreeSet<MemberId>) -> Vec<String> {
+/// Returns each piece of advice with its topic.
+fn advice(state: &State, up: &BTreeSet<MemberId>) -> Vec<(&'static str, String)> {
     let membership = state.membership();
     let mut advice = Vec::new();
     let name = |id: &MemberId| state.member(*id).map_or_else(|| id.to_string(), |member| member.name.to_string());
     match membership.voters.len() {
-        1 => advice.push("one voter survives no loss: add two members".to_owned()),
-        2 => advice.push(
+        1 => advice.push(("voters", "one voter survives no loss: add two members".to_owned())),
+        2 => advice.push((
+            "voters",
             "two voters survive no loss: add a third member, which may be a small machine without containers"
                 .to_owned(),
-        ),
+        )),
         voters if voters % 2 == 0 => {
-            advice.push(format!("{voters} voters survive no more losses than {}: add or remove one", voters - 1));
+            advice.push((
+                "voters",
+                format!("{voters} voters survive no more losses than {}: add or remove one", voters - 1),
+            ));
         }
         _ => {}
     }
     for id in membership.all_voters().iter().filter(|id| !up.contains(id)) {
-        advice.push(format!("{} is not reachable: bring it back or remove it", name(id)));
+        advice.push(("member-unreachable", format!("{} is not reachable: bring it back or remove it", name(id))));
     }
-    advice.extend(waiting_for_you(state).map(|alarm| alarm.text));
+    advice.extend(waiting_for_you(state).map(|alarm| (alarm.kind.name, alarm.text.to_string())));
     let weak: Vec<&Arc<Node>> =
         state.nodes().filter(|node| node.up().is_some() && !node.class().lease_proves_end()).collect();
     if let Some(first) = weak.first() {
         let names: Vec<&str> = weak.iter().take(NAMED).map(|node| node.name.as_str()).collect();
         let more = if weak.len() > NAMED { format!(" and {} more", weak.len() - NAMED) } else { String::new() };
         let why = first.facts.as_ref().map_or("", |facts| &facts.class_reason);
-        advice.push(format!(
-            "if {}{more} fails, an operator has to confirm that it is off: class {} ({why})",
-            names.join(", "),
-            first.class(),
+        advice.push((
+            "fencing-class",
+            format!(
+                "if {}{more} fails, an operator has to confirm that it is off: class {} ({why})",
+                names.join(", "),
+                first.class(),
+            ),
         ));
     }
     for id in membership.learners.iter() {
-        advice.push(format!("{} follows the log and does not vote yet", name(id)));
+        advice.push(("learner", format!("{} follows the log and does not vote yet", name(id))));
     }
     advice
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cluster::query::evidence::Missing;
 use cluster::query::placement::NoStandby;
-use cluster::{Alarm, AlarmKind, Severity};
+use cluster::{Alarm, AlarmKind, AlarmText, Severity};
 use proto::v1::{self, ContainerState, NodeHealth, NodeIntent};
 
 /// Maximum number of lines about containers, and about faults of nodes.
@@ -34,18 +34,25 @@ impl Finding {
     }
 }
 
-/// Missing evidence, which keeps a cluster without any known fault from being well.
+/// The facts that an overview has only in words, and the missing evidence that keeps a cluster from being well.
 #[derive(Default)]
 pub struct Evidence {
     /// The names of the containers that are not known to work.
     pub missing: Vec<(String, Missing)>,
     pub without_standby: Arc<[NoStandby]>,
+    /// The name of each node that has faults, with the first.
+    pub node_faults: Vec<(String, AlarmText)>,
+    /// A shutdown has stopped all containers.
+    pub is_shut_down: bool,
 }
 
 /// `alarms` are those of the overview's status.
 pub fn judge(overview: &v1::OverviewReply, alarms: &[Alarm], evidence: &Evidence) -> v1::Verdict {
-    let mut findings = findings(overview, alarms);
-    let (mut tone, mut headline) = headline(overview, alarms, findings.first());
+    let mut findings = findings(overview, alarms, evidence);
+    let (mut tone, mut headline, short_headline) = match headline(overview, alarms, evidence, findings.first()) {
+        Headline::Plain(tone, text) => (tone, text, String::new()),
+        Headline::AllRunBut(title) => (Tone::Warn, format!("All containers run, but {title}"), title),
+    };
     if overview.no_majority.is_none() && alarms.iter().all(|alarm| alarm.kind != AlarmKind::SHUT_DOWN) {
         if tone == Tone::Good {
             (tone, headline) = headline_without_faults(evidence);
@@ -70,10 +77,22 @@ pub fn judge(overview: &v1::OverviewReply, alarms: &[Alarm], evidence: &Evidence
         kind: kind.to_owned(),
         name,
     };
-    v1::Verdict { tone: word(tone), headline, detail, findings: findings.into_iter().map(shown).collect() }
+    v1::Verdict {
+        tone: word(tone),
+        headline,
+        short_headline,
+        detail,
+        findings: findings.into_iter().map(shown).collect(),
+    }
 }
 
-fn headline(overview: &v1::OverviewReply, alarms: &[Alarm], worst: Option<&Finding>) -> (Tone, String) {
+enum Headline {
+    Plain(Tone, String),
+    /// Has the title of the worst finding.
+    AllRunBut(String),
+}
+
+fn headline(overview: &v1::OverviewReply, alarms: &[Alarm], evidence: &Evidence, worst: Option<&Finding>) -> Headline {
     let status = overview.status.clone().unwrap_or_default();
     let containers = status.containers.unwrap_or_default();
     let is_lost = |node: &&v1::NodeBrief| {
@@ -81,12 +100,11 @@ fn headline(overview: &v1::OverviewReply, alarms: &[Alarm], worst: Option<&Findi
     };
     let lost: Vec<_> = overview.nodes.iter().filter(is_lost).collect();
     let names = some(lost.iter().map(|node| &node.name));
-    let has_alarm =
-        |start: &str| alarms.iter().any(|alarm| alarm.kind == AlarmKind::SHUT_DOWN && alarm.text.starts_with(start));
-    match (&overview.troubled[..], worst.filter(|it| it.tone <= Tone::Warn)) {
+    let has_shutdown = alarms.iter().any(|alarm| alarm.kind == AlarmKind::SHUT_DOWN);
+    let (tone, text) = match (&overview.troubled[..], worst.filter(|it| it.tone <= Tone::Warn)) {
         _ if overview.no_majority.is_some() => (Tone::Bad, "The members have no majority".into()),
-        _ if has_alarm("the cluster shuts down") => (Tone::Busy, "The cluster is shutting down".into()),
-        _ if has_alarm("the cluster is shut down") => (Tone::Idle, "The cluster is shut down".into()),
+        _ if has_shutdown && !evidence.is_shut_down => (Tone::Busy, "The cluster is shutting down".into()),
+        _ if has_shutdown => (Tone::Idle, "The cluster is shut down".into()),
         _ if alarms.iter().any(|alarm| alarm.kind.severity == Severity::Critical) => {
             (Tone::Bad, "The cluster needs you".into())
         }
@@ -101,11 +119,12 @@ fn headline(overview: &v1::OverviewReply, alarms: &[Alarm], worst: Option<&Findi
             (Tone::Busy, format!("{} containers are starting", containers.starting))
         }
         (_, Some(worst)) if containers.wanted > 0 && containers.running >= containers.wanted => {
-            (Tone::Warn, format!("All containers run, but {}", worst.title))
+            return Headline::AllRunBut(worst.title.clone());
         }
         (_, Some(worst)) => (Tone::Warn, worst.title.clone()),
         (_, None) => (Tone::Good, String::new()),
-    }
+    };
+    Headline::Plain(tone, text)
 }
 
 fn headline_without_faults(evidence: &Evidence) -> (Tone, String) {
@@ -137,7 +156,7 @@ fn of_evidence(overview: &v1::OverviewReply, evidence: &Evidence) -> Vec<Finding
     unknown.take(LINES).chain(alone.take(LINES)).collect()
 }
 
-fn findings(overview: &v1::OverviewReply, alarms: &[Alarm]) -> Vec<Finding> {
+fn findings(overview: &v1::OverviewReply, alarms: &[Alarm], evidence: &Evidence) -> Vec<Finding> {
     let (status, quorum) = (overview.status.clone().unwrap_or_default(), overview.quorum.clone().unwrap_or_default());
     let away = || status.members.iter().filter(|member| !member.reachable).map(|member| &member.name);
     let mut all = Vec::new();
@@ -157,7 +176,7 @@ fn findings(overview: &v1::OverviewReply, alarms: &[Alarm]) -> Vec<Finding> {
         all.sort_by_key(|it| it.tone);
         return all;
     }
-    all.extend(of_nodes(&overview.nodes));
+    all.extend(of_nodes(&overview.nodes, &evidence.node_faults));
     all.extend(of_containers(overview));
     if overview.no_majority.is_none() {
         let text = if quorum.survives > 0 {
@@ -183,8 +202,6 @@ fn findings(overview: &v1::OverviewReply, alarms: &[Alarm]) -> Vec<Finding> {
 fn of_alarm(Alarm { kind, id, text }: &Alarm) -> Finding {
     const OF_CONTAINERS: [AlarmKind; 3] =
         [AlarmKind::NO_STANDBY, AlarmKind::ADDRESS_MISSING, AlarmKind::NETWORK_OUTDATED];
-    // The states of copies stand in brackets, and have colons of their own.
-    let at = [" (on ", ": ", "; "].iter().filter_map(|mark| text.find(mark)).min().unwrap_or(text.len());
     let tone = match kind.severity {
         _ if *kind == AlarmKind::SHUT_DOWN => Tone::Idle,
         Severity::Critical => Tone::Bad,
@@ -205,7 +222,7 @@ fn of_alarm(Alarm { kind, id, text }: &Alarm) -> Finding {
         ("failover" | "fencing", [node, ..]) => ("nodes", *node),
         _ => ("", ""),
     };
-    finding(tone, text[..at].to_owned(), text[at..].trim_start_matches([':', ';', ' '])).about(objects, &[name])
+    finding(tone, text.title().to_owned(), &text.detail()).about(objects, &[name])
 }
 
 /// Returns the state of a node that deserves a line, with its tone and meaning.
@@ -230,19 +247,17 @@ fn state_of(node: &v1::NodeBrief) -> Option<(&'static str, Tone, &'static str)> 
     })
 }
 
-fn of_nodes(nodes: &[v1::NodeBrief]) -> Vec<Finding> {
+fn of_nodes(nodes: &[v1::NodeBrief], faults: &[(String, AlarmText)]) -> Vec<Finding> {
     let by_state = grouped(nodes.iter().filter_map(|node| Some((state_of(node)?, &node.name)))).into_iter().map(
         |((state, tone, text), names)| {
             let is = if names.len() > 1 { "are" } else { "is" };
             finding(tone, format!("{} {is} {state}", some(names.iter().copied())), text).about("nodes", &names)
         },
     );
-    let by_fault = grouped(nodes.iter().filter_map(|node| Some((node.faults.first()?, &node.name))))
-        .into_iter()
-        .take(LINES)
-        .map(|(fault, names)| {
-            let (claim, why) = fault.split_once(": ").unwrap_or((fault, ""));
-            finding(Tone::Warn, format!("{} {claim}", some(names.iter().copied())), why).about("nodes", &names)
+    let by_fault =
+        grouped(faults.iter().map(|(node, fault)| (fault, node))).into_iter().take(LINES).map(|(fault, names)| {
+            let title = format!("{} {}", some(names.iter().copied()), fault.title());
+            finding(Tone::Warn, title, &fault.detail()).about("nodes", &names)
         });
     by_state.chain(by_fault).collect()
 }
@@ -352,7 +367,8 @@ mod tests {
 
     #[test]
     fn fencing_that_waits_for_a_person_is_not_shown_as_a_failover() {
-        let alarm = AlarmKind::AWAITS_OPERATOR.about("n1", "n1 cannot be fenced without you: class F0");
+        let alarm = AlarmKind::AWAITS_OPERATOR
+            .about("n1", AlarmText::new("n1 cannot be fenced without you").because("class F0"));
         let verdict = check(&[alarm], |it| it.nodes[0].set_health(NodeHealth::Fencing));
         assert_eq!(verdict, "bad | The cluster needs you | n1 cannot be fenced without you | n1 is cut off");
     }
@@ -370,7 +386,8 @@ mod tests {
 
     #[test]
     fn lost_storage_is_a_warning_while_the_containers_run() {
-        let verdict = check(&[], |it| it.nodes[0].faults.push("cannot use the storage nfs: it hangs".into()));
+        let node_faults = vec![("n1".into(), AlarmText::new("cannot use the storage nfs").because("it hangs"))];
+        let verdict = check_with(&[], &Evidence { node_faults, ..Evidence::default() }, |_| {});
         assert!(verdict.starts_with("warn | All containers run, but n1 cannot use the storage nfs |"), "{verdict}");
     }
 
@@ -378,7 +395,7 @@ mod tests {
     fn every_alarm_has_the_tone_of_its_severity_even_while_a_container_starts() {
         for kind in AlarmKind::ALL.iter().filter(|kind| **kind != AlarmKind::SHUT_DOWN) {
             let containers = Some(v1::ContainerCounts { wanted: 1, starting: 1, ..Default::default() });
-            let alarm = kind.about("db", "db has only one current copy, on n1 (on n2: stale)");
+            let alarm = kind.about("db", AlarmText::new("db has only one current copy, on n1").aside("on n2: stale"));
             let verdict = check(&[alarm], |it| it.status = Some(v1::StatusReply { containers, ..Default::default() }));
             let tone = if kind.severity == Severity::Critical { "bad" } else { "warn" };
             assert!(

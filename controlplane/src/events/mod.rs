@@ -2,6 +2,7 @@
 //! from the log, and earlier ones from `files`. A snapshot from the leader leaves a gap, until `catch_up` has filled it.
 
 mod files;
+mod old_records;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -50,6 +51,10 @@ impl<'b> Line<'b> {
 
     pub fn kind(self) -> &'b str {
         self.read(|event| event.kind(), |event| event.kind.as_str())
+    }
+
+    pub fn detail(self) -> &'b str {
+        self.read(|event| event.detail(), |event| event.detail.as_str())
     }
 
     pub fn container(self) -> Option<ContainerId> {
@@ -174,7 +179,8 @@ impl Events {
     }
 
     /// Adds earlier events, which are in order, and are all that the revisions in `complete` have had.
-    fn add_earlier(&self, events: Vec<v1::Event>, complete: &RangeInclusive<u64>) {
+    fn add_earlier(&self, mut events: Vec<v1::Event>, complete: &RangeInclusive<u64>) {
+        events.iter_mut().for_each(old_records::complete);
         let batch = |saved: &[v1::Event]| {
             let (revision, at) = (Revision(saved[0].revision), WallTime(saved[0].time_unix_ms.max(0) as u64));
             let actor = Some(&saved[0].actor).filter(|it| !it.is_empty()).map(|it| it.as_str().into());
@@ -210,16 +216,11 @@ impl Events {
     /// Returns the last event about `container` that somebody asked for.
     pub fn last_asked(&self, state: &State, container: ContainerId) -> Option<v1::Event> {
         let ring = self.ring();
-        let is_visit = |it: &v1::Event| {
-            it.kind == "requested"
-                && ["log ", "exec ", "console ", "copy "].iter().any(|word| it.text.starts_with(word))
-        };
         let asked = ring.batches.iter().rev().filter(|batch| batch.actor.is_some()).take(SEARCHED);
         asked
             .flat_map(|batch| batch.lines())
-            .filter(|line| line.container() == Some(container))
+            .find(|line| line.container() == Some(container) && line.detail() != "call")
             .map(|line| line.shown(state))
-            .find(|event| !is_visit(event))
     }
 
     /// Returns the events from `revision` on, of at most `batches_max` revisions. Errs unless all of them are kept.

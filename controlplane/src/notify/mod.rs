@@ -65,7 +65,11 @@ pub async fn test(active: &ActiveMember, channel: &Channel, member: &str) -> Res
     let payload = Payload::new(active, &unnumbered(&format!("test message from member {member}")), Purpose::Test);
     match transport::send(channel, &payload, &active.notify_programs).await {
         Ok(refused) if refused.is_empty() => Ok(()),
-        Ok(refused) => Err(format!("the mail was sent, but the server refused {}", refused.join("; "))),
+        Ok(refused) => {
+            let refused: Vec<String> =
+                refused.iter().map(|(recipient, reply)| format!("{recipient}: {reply}")).collect();
+            Err(format!("the mail was sent, but the server refused {}", refused.join("; ")))
+        }
         Err(SendError::Refused { reason, words, .. }) if !words.is_empty() => Err(format!("{reason}: {words}")),
         Err(error) => Err(error.to_string()),
     }
@@ -87,8 +91,9 @@ async fn send(active: &ActiveMember, channel: &Channel, payload: &Payload) -> Re
     }
     match &sent {
         Ok(refused) => {
-            let recipients = refused.iter().filter_map(|it| it.split(": ").next());
-            recipients.for_each(|recipient| tracing::warn!(destination, recipient, "recipient refused"));
+            for (recipient, _) in refused {
+                tracing::warn!(destination, recipient, "recipient refused");
+            }
         }
         Err(error) => tracing::warn!(destination, %error, "notification not delivered"),
     }

@@ -62,11 +62,12 @@ fn message(active: &ActiveMember, state: &State) -> Notification {
     let own = state.member_name(active.handle.id);
     let away = state.members().filter(|member| !active.handle.reaches(member.id));
     let away = away.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
-    let text = format!(
-        "member {own} has no majority: unless other members have one, nothing is failed over, and containers stop if \
-         they are not set to keep running{}{away}",
-        if away.is_empty() { "" } else { "; it cannot reach " }
+    let mut text = cluster::AlarmText::new(format!("member {own} has no majority")).because(
+        "unless other members have one, nothing is failed over, and containers stop if they are not set to keep running",
     );
+    if !away.is_empty() {
+        text = text.then(format!("it cannot reach {away}"));
+    }
     Notification { at: clock::wall(), ..announcement(vec![&AlarmKind::NO_MAJORITY.about(own, text)]) }
 }
 

@@ -62,7 +62,11 @@ struct Ended {
 }
 
 /// Returns the recipients of mail that the server has refused, each with its words.
-pub(super) async fn send(channel: &Channel, payload: &Payload, programs: &Path) -> Result<Vec<String>, SendError> {
+pub(super) async fn send(
+    channel: &Channel,
+    payload: &Payload,
+    programs: &Path,
+) -> Result<Vec<(String, String)>, SendError> {
     match channel.transport() {
         Some(Transport::Program(name)) => {
             run(Command::new(programs.join(name)), &payload.json("")?).await?.success()?
@@ -93,7 +97,7 @@ async fn post(channel: &Channel, payload: &Payload) -> Result<(), SendError> {
     Err(SendError::Refused { reason, words: one_line(&ended.output), about })
 }
 
-async fn mail(channel: &Channel, payload: &Payload) -> Result<Vec<String>, SendError> {
+async fn mail(channel: &Channel, payload: &Payload) -> Result<Vec<(String, String)>, SendError> {
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let (url, text) = (with_own_name(channel, &host), payload.mail(channel));
     let mut options = vec![("url", &*url), ("mail-from", &*channel.from), ("upload-file", "-"), ("dump-header", "-")];
@@ -124,7 +128,7 @@ fn with_own_name(channel: &Channel, host: &str) -> String {
 }
 
 /// Returns the recipients that were refused. The output of curl has the replies of the server (RFC 5321, 4.2).
-fn read_replies(ended: &Ended, to: &[Arc<str>]) -> Result<Vec<String>, SendError> {
+fn read_replies(ended: &Ended, to: &[Arc<str>]) -> Result<Vec<(String, String)>, SendError> {
     let lines: Vec<&str> = ended.output.lines().collect();
     let replies = lines.split_inclusive(|line| line.as_bytes().get(3) != Some(&b'-'));
     let replies: Vec<String> = replies.map(|lines| one_line(&lines.join(" "))).collect();
@@ -134,7 +138,7 @@ fn read_replies(ended: &Ended, to: &[Arc<str>]) -> Result<Vec<String>, SendError
         // Each recipient has one reply, right before that to DATA.
         let before = &replies[..data.unwrap_or(0)];
         let refused = to.iter().rev().zip(before.iter().rev()).filter(|(_, reply)| is_refusal(reply));
-        return Ok(refused.rev().map(|(to, reply)| format!("{to}: {reply}")).collect());
+        return Ok(refused.rev().map(|(to, reply)| (to.to_string(), reply.clone())).collect());
     };
     let Some(reply) = replies.iter().rfind(|reply| !reply.starts_with("221")).filter(is_refusal) else {
         return Err(error);

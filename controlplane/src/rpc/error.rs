@@ -36,7 +36,7 @@ pub fn rejected(rejected: &Rejected, state: Option<&State>) -> Problem {
     };
     let text = match (rejected, state) {
         // The field has a place of its own in the problem.
-        (Rejected::Invalid { problem, .. }, _) => cluster::model::stored_texts::plain_words(problem),
+        (Rejected::Invalid { problem, .. }, _) => problem.to_string(),
         (other, Some(state)) => other.told(state).to_string(),
         (other, None) => other.to_string(),
     };

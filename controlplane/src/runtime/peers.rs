@@ -412,7 +412,7 @@ impl Shared {
         connector: &Connector,
     ) -> Result<(PeersClient<Channel>, Arc<str>), LinkError> {
         if self.credentials.is_copy.load(Ordering::Relaxed) {
-            return Err(LinkError::Refused(tls::Fingerprint::OF_A_COPY.to_owned()));
+            return Err(LinkError::Refused(tls::Fingerprint::text_of_a_copy()));
         }
         let registered = self.handle.addresses().of(peer).ok_or(LinkError::NoAddress)?;
         let member = self.handle.view().state.as_ref().and_then(|state| state.member(peer).cloned());

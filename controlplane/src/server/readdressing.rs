@@ -50,7 +50,7 @@ impl Readdressing {
                 && fingerprint.as_ref().is_some_and(Fingerprint::shows_copy);
             credentials.is_copy.store(is_copy, Ordering::Relaxed);
             if is_copy && !std::mem::replace(&mut was_copy, true) {
-                error!("{}", Fingerprint::OF_A_COPY);
+                error!("{}", Fingerprint::text_of_a_copy());
             }
             let view = self.active.handle.view();
             let state = view.state.as_ref().filter(|_| view.has_replayed && !is_copy);
@@ -161,7 +161,7 @@ impl Readdressing {
             return Err(Problem::invalid("addresses", format!("are more than {ADDRESSES_MAX}")));
         }
         if credentials.is_copy.load(Ordering::Relaxed) && !asked.new_hardware {
-            return Err(Problem::new(Code::FailedPrecondition, "cloned-machine", Fingerprint::OF_A_COPY));
+            return Err(Problem::new(Code::FailedPrecondition, "cloned-machine", Fingerprint::text_of_a_copy()));
         }
         self.refuse_beside_original(own, &asked.addresses).await?;
         let new = self.chosen_address(own, &asked).await?;

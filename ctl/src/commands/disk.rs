@@ -7,7 +7,7 @@ use proto::v1;
 use super::container::{replacing, snapshots};
 use crate::args;
 use crate::errors::CliError;
-use crate::output::{dash, facts, memory, table, utc, word};
+use crate::output::{dash, facts, memory, space, table, utc, word};
 use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus};
 
 #[derive(Subcommand)]
@@ -297,11 +297,6 @@ async fn settled(
 }
 
 /// Says how full a file system is.
-pub fn space(it: v1::VolumeUsage) -> String {
-    let inodes = if it.inodes > 0 { format!(", {} of {} inodes", it.used_inodes, it.inodes) } else { String::new() };
-    format!("{} of {} used{inodes}", memory(it.used_bytes), memory(it.bytes))
-}
-
 fn place(disk: &v1::Disk) -> String {
     if disk.device.is_empty() {
         format!("{} on {}", memory(disk.size_bytes), disk.storage)
@@ -332,7 +327,14 @@ fn shown(disk: &v1::Disk, usage: Option<v1::VolumeUsage>) -> String {
         ("copies", crate::commands::copies::listed(disk.mirror.as_ref())),
         ("mode", mode(disk)),
         ("warning", if disk.together { together.to_owned() } else { String::new() }),
-        ("state", format!("{}: {}", state(disk), disk.text.trim_start_matches("free: "))),
+        (
+            "state",
+            if disk.state() == v1::DiskState::Free {
+                disk.text.clone()
+            } else {
+                format!("{}: {}", state(disk), disk.text)
+            },
+        ),
         ("snapshots", disk.snapshots.iter().map(taken).collect::<Vec<_>>().join("\n")),
         ("under way", disk.job.clone()),
         ("last job failed", disk.job_fault.clone()),

@@ -103,7 +103,9 @@ fn tell_agent(socket: &Path, addresses: &[&str], is_new_hardware: bool) -> Resul
             let problem = "the agent uses the addresses, but cannot save them for its next start";
             Err(CliError::refused(problem, "free some space in /var/lib/quorate, and run this command again").into())
         }
-        "copy" => Err(CliError::refused(tls::Fingerprint::OF_A_COPY, "a clone needs an empty /var/lib/quorate").into()),
+        "copy" => {
+            Err(CliError::refused(tls::Fingerprint::text_of_a_copy(), "a clone needs an empty /var/lib/quorate").into())
+        }
         _ => {
             let next = "restart it with `systemctl restart quorate-agent`; its containers keep running";
             Err(CliError::refused("the agent on this machine is of an older version", next).into())

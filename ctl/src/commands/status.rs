@@ -35,7 +35,7 @@ pub async fn run(session: &Session) -> Result<v1::Severity> {
     let overview =
         session.client.ask(v1::OverviewRequest::default()).await.context("read the status of the cluster")?;
     let has_alarms = overview.status.as_ref().is_some_and(|status| !status.alarms.is_empty());
-    let v1::Verdict { tone, headline, detail, findings } =
+    let v1::Verdict { tone, headline, detail, findings, .. } =
         overview.verdict.clone().unwrap_or_else(|| of_older_member(overview));
     let programs = || {
         let findings: Vec<_> =
@@ -71,6 +71,7 @@ fn of_older_member(overview: v1::OverviewReply) -> v1::Verdict {
     let troubled = overview.troubled.iter().map(|it| format!("{}: {}", it.name, it.text));
     let finding = |title| v1::VerdictFinding { tone: "bad".to_owned(), title, ..Default::default() };
     v1::Verdict {
+        short_headline: String::new(),
         tone: "warn".to_owned(),
         headline: "The member is older than this program; `quoratectl cluster status` shows more".to_owned(),
         detail: format!("{} of {} running", containers.running, output::count(containers.wanted, "container")),

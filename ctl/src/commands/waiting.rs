@@ -28,16 +28,18 @@ pub async fn until(
     let turns = async {
         loop {
             match session.client.ask(request.clone()).await {
-                Err(failure) if &*failure.problem().reason != NOT_IN_TIME => bail!(failure),
+                Err(failure) if &*failure.problem().reason != NOT_IN_TIME => {
+                    return Err(failure).with_context(|| format!("wait for {container}"));
+                }
                 Err(failure) if began.elapsed() >= session.patience().unwrap_or(PATIENCE) => {
                     let next = format!("`quoratectl container why {container}` shows what it waits for");
-                    let message = &failure.problem().message;
-                    bail!(CliError::late(message.strip_prefix(&format!("{container}: ")).unwrap_or(message), next))
+                    // The message begins with the container.
+                    bail!(CliError::late(format!("wait for {}", failure.problem().message), next))
                 }
                 Err(_) => {}
                 Ok(reply) => return Ok(reply),
             }
         }
     };
-    with_spinner(|| format!("waiting for {container}"), turns).await.with_context(|| format!("wait for {container}"))
+    with_spinner(|| format!("waiting for {container}"), turns).await
 }

@@ -13,7 +13,7 @@ impl AgentLoop {
     /// A problem that needs a person, with what to do.
     fn trouble(&self) -> Option<String> {
         if self.credentials.hardware.is_copy() {
-            return Some(tls::Fingerprint::OF_A_COPY.to_owned());
+            return Some(tls::Fingerprint::text_of_a_copy());
         }
         let silence = self.heard.elapsed();
         if self.session.is_some() || silence < SILENCE_SAID_AFTER {

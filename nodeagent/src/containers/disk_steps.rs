@@ -12,12 +12,14 @@ use std::time::{Duration, Instant};
 use cluster::DiskId;
 use cluster::agent::{MountOrder, Source, WantedDisk};
 use decide::{DiskHappened, DiskStep, Happened, Input};
+use proto::program_output::loggable;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::{Containers, NotRun};
 use crate::host::clock;
 use crate::host::exec::{Guest, Inside, Program, Streams};
+use crate::host::names::name_of;
 use crate::storage::block::registrar::Registrar;
 use crate::storage::disks::state_files::Asks;
 use crate::work::Key;
@@ -129,11 +131,11 @@ impl Attachment {
         let (container, disk) = (self.key.0, self.disk.part.disk.clone());
         match step {
             DiskStep::Show(line) => {
-                tracing::info!(%container, %disk, "shared disk: {line}");
+                tracing::info!(container = name_of(container), %disk, "shared disk: {}", loggable(&line));
                 let shown = self.containers.shown_of(self.key);
                 self.asks = self.asks.take().or_else(|| shown.listen(&disk).ok());
                 if let Err(error) = shown.show(&disk, &line) {
-                    tracing::warn!(%container, %disk, %error, "the container sees an old state of its shared disk");
+                    tracing::warn!(container = name_of(container), %disk, %error, "the container sees an old state of its shared disk");
                 }
             }
             DiskStep::Mount(order) => {
@@ -264,7 +266,7 @@ impl Attachment {
 
     fn complain(&self, fault: &str) {
         let (container, disk) = (self.key.0, &self.disk.part.disk);
-        tracing::warn!(%container, %disk, fault, "the program `down` has failed; the disk is unmounted anyway");
+        tracing::warn!(container = name_of(container), %disk, error = loggable(&fault), "the program `down` has failed; the disk is unmounted anyway");
     }
 
     fn tell(&self, what: DiskHappened) {
@@ -298,7 +300,7 @@ impl Running {
         self.has_ended = code != Err(TryRecvError::Empty);
         self.has_ended.then(|| match code {
             Ok(0) => Ok(()),
-            Ok(code) => Err(format!("exit code {code}{}", line.map_or_else(String::new, |line| format!(": {line}")))),
+            Ok(code) => Err(proto::program_output::Failure::ExitCode(code).quoting(line.unwrap_or_default())),
             Err(_) => Err("it ended with the whole container".to_owned()),
         })
     }

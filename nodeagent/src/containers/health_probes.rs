@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use cluster::{PacedProbe, ProbeKind, Span};
 use decide::Input;
+use proto::program_output::Failure;
 use rustix::net::{AddressFamily, Protocol, SocketFlags, SocketType, ipproto, socket_with};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
@@ -24,6 +25,7 @@ use tokio::time::timeout;
 use super::{Containers, NotRun};
 use crate::host::clock;
 use crate::host::exec::{Inside, Program, Streams};
+use crate::host::names::name_of;
 use crate::work::Key;
 
 /// Time from the beginning of a stall until two looks at the device have shown it.
@@ -131,7 +133,7 @@ impl Prober {
                 }
                 // The core hears nothing and asks again.
                 Err(Fault::Ours(why)) => {
-                    return tracing::warn!(%container, probe = %probe.what, why, "cannot run a health check");
+                    return tracing::warn!(container = name_of(container), probe = %probe.what, why, "cannot run a health check");
                 }
             };
             // The core is gone only when the agent ends.
@@ -236,8 +238,7 @@ impl Prober {
         match ended {
             Ok(Ok(code)) if in_time => Ok(Answer { code, said, complained }),
             Ok(Err(_)) if in_time => Err(Fault::Its("it ended with the whole container".to_owned())),
-            // Members of every version find the output by these words, to hide it: see `BEFORE_OUTPUT` in `proto`.
-            _ => Err(Fault::Its(format!("no end within {} ms{}", within.as_millis(), words_of(said, complained)))),
+            _ => Err(Fault::Its(Failure::NoEndWithin(within).quoting(&words_of(said, complained)))),
         }
     }
 
@@ -251,7 +252,7 @@ impl Answer {
     fn well(self) -> Result<(), Fault> {
         match self.code {
             0 => Ok(()),
-            code => Err(Fault::Its(format!("exit code {code}{}", words_of(self.said, self.complained)))),
+            code => Err(Fault::Its(Failure::ExitCode(code).quoting(&words_of(self.said, self.complained)))),
         }
     }
 }
@@ -265,8 +266,7 @@ fn has_booted(answer: &Answer) -> Result<bool, Fault> {
 }
 
 fn words_of(said: String, complained: String) -> String {
-    let words = if complained.is_empty() { said } else { complained };
-    if words.is_empty() { words } else { format!(": {words}") }
+    if complained.is_empty() { said } else { complained }
 }
 
 async fn bounded<T>(within: Duration, probe: impl Future<Output = Result<T, String>>) -> Result<T, Fault> {

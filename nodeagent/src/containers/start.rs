@@ -10,6 +10,7 @@ use guard::containment::Writes;
 use super::{Containers, Known, Started, workload_of};
 use crate::host::error::Step as _;
 use crate::host::files::make_folder;
+use crate::host::names::name_of;
 use crate::host::progress::{self, Progress};
 use crate::host::starters::{PATH, leaf};
 use crate::host::workload;
@@ -121,7 +122,10 @@ impl Containers {
         if order.policy != OnQuorumLoss::Pause || writes != Writes::Unfenced {
             return Ok(order.clone());
         }
-        tracing::warn!(container = %order.key.0, "its files are not fenced, so it is stopped instead of paused without a majority");
+        tracing::warn!(
+            container = name_of(order.key.0),
+            "its files are not fenced, so it is stopped instead of paused without a majority"
+        );
         let order = StartOrder { policy: OnQuorumLoss::Stop, ..order.clone() };
         self.await_namespace(order.incarnation, order.policy)?;
         self.begin_note(&order).map(|()| order)

@@ -13,10 +13,10 @@ use super::workload::Workload;
 #[derive(Debug, thiserror::Error)]
 pub enum DriverError {
     /// The incarnation holds no lease now, or is latched. Nothing was started.
-    #[error("start {workload}: the node holds no lease")]
+    #[error("the node holds no lease")]
     NoLease { workload: Workload },
     /// Another workload of this container is still alive.
-    #[error("start {workload}: {living} is still running")]
+    #[error("{living} is still running")]
     StillLives { workload: Workload, living: Workload },
     #[error("stop {workload}: processes are left {} after the kill", cluster::Span::millis(*waited_ms))]
     WillNotDie { workload: Workload, waited_ms: u64 },

@@ -2,6 +2,7 @@
 
 pub mod error;
 pub mod workload;
+pub mod names;
 pub mod clock;
 pub mod files;
 pub mod folders;

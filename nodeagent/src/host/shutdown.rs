@@ -18,7 +18,9 @@ pub enum OnOsShutdown {
 
 /// Asks the service manager for a reboot, by `program reboot`. Without a program the operator has not allowed that.
 pub(crate) fn reboot(program: Option<&str>) -> Report {
-    let failed = |reason: &str, text: String| Report::Failed(wire::TaskFailed { reason: reason.to_owned(), text });
+    let failed = |reason: &str, text: String| {
+        Report::Failed(wire::TaskFailed { reason: reason.to_owned(), text, field: String::new() })
+    };
     let Some(program) = program else {
         return failed("reboot-not-allowed", "its agent runs without --allow-reboot".to_owned());
     };

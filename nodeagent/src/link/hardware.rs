@@ -25,7 +25,7 @@ impl Hardware {
     pub fn new(state_dir: &Path) -> Hardware {
         let hardware = Hardware { state_dir: state_dir.into(), may_be_copy: Arc::new(true.into()) };
         if hardware.is_copy() {
-            tracing::error!("{}", Fingerprint::OF_A_COPY);
+            tracing::error!("{}", Fingerprint::text_of_a_copy());
         }
         hardware
     }

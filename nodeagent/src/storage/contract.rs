@@ -155,6 +155,7 @@ fn for_every_kind(test: fn(&Node)) {
             let storage = Storage::new(name, kind, Revision(1));
             let node = Node { storage, storages: storages_in(&run_dir), run_dir: run_dir.clone() };
             let volume = |id| WatchedVolume {
+                owner: "web".into(),
                 volume: VolumeId(id),
                 storage: node.storage.name.clone(),
                 bytes: 4 * BYTES,
@@ -390,6 +391,7 @@ fn device_offers_the_room_that_it_is_to_have_and_is_shared_with_loans() {
         let room = |data: &Path| rustix::fs::statvfs(data).map(|it| it.f_bavail * it.f_frsize).expect("mounted");
         let whole = node.run(7, 1, room);
         node.storages.mounts.follow(&[WatchedVolume {
+            owner: "web".into(),
             volume: VolumeId(7),
             storage: node.storage.name.clone(),
             bytes: 3 * BYTES,

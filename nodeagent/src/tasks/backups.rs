@@ -131,6 +131,7 @@ impl Backups {
                         Cause::Other => "backup-failed",
                     };
                     Report::Failed(wire::TaskFailed {
+                        field: String::new(),
                         reason: reason.to_owned(),
                         text: text[..text.floor_char_boundary(1_000)].to_owned(),
                     })

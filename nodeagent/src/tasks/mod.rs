@@ -351,7 +351,9 @@ impl Session {
             }
             Err(error) => {
                 tracing::warn!(source, error = error.line(), "template import failed");
-                failed(error.reason(), error.line())
+                let field = if matches!(error, template::ImportError::SourceUnseen { .. }) { "source" } else { "" };
+                let text = proto::excerpt(error.line());
+                Report::Failed(wire::TaskFailed { reason: error.reason().to_owned(), text, field: field.to_owned() })
             }
         }
     }
@@ -381,7 +383,7 @@ fn report_message(task: u64, report: Report) -> wire::FromAgent {
 }
 
 fn failed(reason: &str, text: String) -> Report {
-    Report::Failed(wire::TaskFailed { reason: reason.to_owned(), text: proto::excerpt(text) })
+    Report::Failed(wire::TaskFailed { reason: reason.to_owned(), text: proto::excerpt(text), field: String::new() })
 }
 
 fn order(node: NodeId, asked: &wire::ImportTemplate) -> Result<ImportRequest, String> {

@@ -24,6 +24,7 @@ use tonic::Streaming;
 
 use crate::containers::{Containers, NotRun};
 use crate::host::exec::{Console, HANG_UP_GRACE, Program, Size, Streams, User};
+use crate::host::names::name_of;
 use crate::link::{Credentials, LinkError, connect, endpoint};
 use crate::storage::Storages;
 use crate::storage::volume::logs::{Logs, Reader};
@@ -148,7 +149,12 @@ impl Inside {
         let key = (ContainerId(asked.container), Epoch(asked.epoch));
         let (containers, copy, program) = (self.containers.clone(), asked.copy.clone(), program(asked));
         let (visit, is_copy) = (self.containers.visit(key), copy.is_some());
-        tracing::info!(container = %key.0, epoch = %key.1, program = program.command.first(), "running a program in a container");
+        tracing::info!(
+            container = name_of(key.0),
+            epoch = key.1.0,
+            program = program.command.first(),
+            "running a program in a container"
+        );
         let begun = tokio::task::spawn_blocking(move || match copy {
             Some(copy) => containers.copy_files(key, copy),
             None => containers.run_inside(key, &program),
@@ -196,7 +202,11 @@ impl Inside {
                 let _ = timeout(FAREWELL, end).await;
                 return drop(tokio::task::spawn_blocking(begun.guest.end).await);
             }
-            tracing::info!(container = %key.0, epoch = %key.1, "a program has lost its connection and gets SIGHUP");
+            tracing::info!(
+                container = name_of(key.0),
+                epoch = key.1.0,
+                "a program has lost its connection and gets SIGHUP"
+            );
             let _ = tokio::task::spawn_blocking(begun.guest.end).await;
             // Its streams stay open meanwhile. It must not die of SIGPIPE, or take half of its input for all of it.
             let ended = async {
@@ -348,6 +358,7 @@ fn recite(mut log: Reader, lives: impl Fn() -> bool, say: &mpsc::Sender<wire::Fr
 impl ExecStream {
     async fn fail(self, reason: &str, text: String) {
         self.end(from_inside::Message::Failed(wire::TaskFailed {
+            field: String::new(),
             reason: reason.to_owned(),
             text: proto::excerpt(text),
         }))

@@ -10,6 +10,9 @@ use crate::digest::{Digest, InvalidDigest};
 pub enum ImportError {
     #[error("{operation} {path}")]
     Io { operation: &'static str, path: PathBuf, source: io::Error },
+    /// The source may be on another machine.
+    #[error("look at source {path}")]
+    SourceUnseen { path: PathBuf, source: io::Error },
     #[error("{source_text:?} cannot be imported: {why}")]
     Source { source_text: String, why: &'static str },
     #[error("{found} {why}")]
@@ -94,7 +97,7 @@ impl ImportError {
     /// Returns a word for programs. These words never change.
     pub fn reason(&self) -> &'static str {
         match self {
-            ImportError::Io { .. } => "storage-failed",
+            ImportError::Io { .. } | ImportError::SourceUnseen { .. } => "storage-failed",
             ImportError::Source { .. } | ImportError::Unusable { .. } => "bad-source",
             ImportError::Format { .. } | ImportError::Entry { .. } | ImportError::Damaged { .. } => "bad-archive",
             ImportError::TooMuch { .. }

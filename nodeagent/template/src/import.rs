@@ -143,7 +143,7 @@ impl<'m> Import<'_, 'm> {
             }
             Source::AsWritten => return self.import_registry(source),
         };
-        let found = fs::metadata(path).map_err(ImportError::io("look at source", path))?;
+        let found = fs::metadata(path).map_err(|source| ImportError::SourceUnseen { path: path.to_owned(), source })?;
         if found.is_file() {
             free_space::ensure(&self.request.storage, found.len(), &self.request.limits)?;
             return self.import_archive(path, found.len());

@@ -8,7 +8,7 @@ use cluster::command::DiskCommand;
 use cluster::{
     Backing, Command, ContainerId, Disk, DiskAsk, DiskClaim, DiskFinding, DiskId, DiskJob, DiskMemberState, DiskMode,
     DiskOperation, DiskSnapshot, DiskSpec, DiskUse, Epoch, Incarnation, MountState, Name, Release, Reservation,
-    ReservationStage, Urgency,
+    ReservationStage, StoredReason, Urgency,
 };
 
 use super::fields::{field_types, nested, same_fields};
@@ -98,11 +98,11 @@ impl From<&Disk> for wire::Disk {
             reservations: reservations.iter().map(|(id, it)| (id.0, it.into())).collect(),
             member_states: member_states.iter().map(|(id, it)| (id.0, it.into())).collect(),
             next: next.as_ref().map(|(id, _)| id.0),
-            next_reason: next.as_ref().map_or_else(String::new, |(_, reason)| text(reason)),
+            next_reason: next.as_ref().map_or_else(String::new, |(_, reason)| reason.encoded()),
             is_kept_free: *is_kept_free,
             snapshots: snapshots.iter().map(Into::into).collect(),
             job: job.as_ref().map(Into::into),
-            job_fault: job_fault.as_ref().map(text),
+            job_fault: job_fault.as_ref().map(StoredReason::encoded),
         }
     }
 }
@@ -123,11 +123,11 @@ impl TryFrom<wire::Disk> for Disk {
             is_blank: said.is_blank,
             reservations: said.reservations.into_iter().map(reservation).collect::<Result<_>>()?,
             member_states: said.member_states.into_iter().map(member_state).collect::<Result<_>>()?,
-            next: said.next.map(|id| (ContainerId(id), said.next_reason.into())),
+            next: said.next.map(|id| (ContainerId(id), StoredReason::decoded(&said.next_reason))),
             is_kept_free: said.is_kept_free,
             snapshots: said.snapshots.into_iter().map(snapshot).collect::<Result<_>>()?,
             job: maybe("job", said.job)?,
-            job_fault: said.job_fault.map(Into::into),
+            job_fault: said.job_fault.as_deref().map(StoredReason::decoded),
         })
     }
 }
@@ -212,7 +212,13 @@ impl From<&WantedDisk> for wire::WantedDisk {
             Source::Device { path } => (None, 0, text(path)),
         };
         let mount = mount.clone().map(|MountOrder { number, confirmed, is_blank, release }| {
-            let release = release.map(|(urgency, reason)| (&Release { urgency, reason, is_blocked: false }).into());
+            // Agents of every version get the sentence.
+            let order = |(urgency, words): (_, Arc<str>)| Release {
+                urgency,
+                reason: StoredReason::old(&words),
+                is_blocked: false,
+            };
+            let release = release.map(|release| (&order(release)).into());
             wanted_disk::Mount { number, confirmed, is_blank, release }
         });
         let job = job.as_ref().map(Into::into);
@@ -231,7 +237,8 @@ impl TryFrom<wire::WantedDisk> for WantedDisk {
             false => Source::Device { path: said.device.into() },
         };
         let mount = |wanted_disk::Mount { number, confirmed, is_blank, release }| {
-            let release = maybe::<_, Release>("mount.release", release)?.map(|it| (it.urgency, it.reason));
+            let release =
+                maybe::<_, Release>("mount.release", release)?.map(|it| (it.urgency, it.reason.encoded().into()));
             Ok(MountOrder { number, confirmed, is_blank, release })
         };
         Ok(WantedDisk {

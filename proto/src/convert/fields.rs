@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster::agent::SpecDigest;
+use cluster::command::RefusalText;
 use cluster::{
     AgentRun, BootId, ContainerId, DiskId, Epoch, Incarnation, MemberId, Name, NodeId, Revision, SecretHash, ServiceId,
-    SessionId, Span, VolumeId, WallTime,
+    SessionId, Span, StoredReason, VolumeId, WallTime,
 };
 use prost::bytes::Bytes;
 
@@ -122,6 +123,8 @@ field_types! {
     Arc<[u8]> as Bytes: |value| Bytes::copy_from_slice(value), |sent| Ok(sent[..].into());
     Arc<str> as String: |value| (**value).to_owned(), |sent| Ok(sent.into());
     Box<str> as String: |value| (**value).to_owned(), |sent| Ok(sent.into());
+    StoredReason as String: |value| value.encoded(), |sent| Ok(StoredReason::decoded(&sent));
+    RefusalText as String: |value| value.to_string(), |sent| Ok(sent.into());
     Name as String: |value| value.to_string(), |sent| name("", &sent);
     BTreeMap<String, String> as BTreeMap<String, String>: |value| value.clone(), |sent| Ok(sent);
     Reverse<u32> as u32: |value| value.0, |sent| Ok(Reverse(sent));

@@ -1,10 +1,9 @@
-//! The word that viewers get in place of a secret, and the refusal to store it.
+//! Refuses to store the word that viewers get in place of a secret.
 
 use std::collections::BTreeMap;
 
 use super::{ConvertError, Result};
-
-pub const HIDDEN: &str = "(hidden)";
+use crate::program_output::HIDDEN;
 
 /// Refuses variables that were printed for a viewer: storing them would destroy the real values.
 pub fn not_hidden(environment: &BTreeMap<String, String>) -> Result<()> {

@@ -25,9 +25,7 @@ impl From<&Method> for v1::MoveOutlook {
     fn from(method: &Method) -> v1::MoveOutlook {
         let (method, pause_ms, reason) = match method {
             Method::Live { pause } => (v1::MoveMethod::Live, pause.as_millis(), String::new()),
-            Method::Restart { reason } => {
-                (v1::MoveMethod::Restart, 0, cluster::model::stored_texts::plain_words(reason))
-            }
+            Method::Restart { reason } => (v1::MoveMethod::Restart, 0, reason.to_string()),
         };
         v1::MoveOutlook { method: method.into(), pause_ms, reason }
     }

@@ -106,7 +106,8 @@ fn shown(severity: Severity) -> i32 {
 }
 
 pub fn alarm(alarm: Alarm) -> v1::Alarm {
-    v1::Alarm { id: alarm.id, severity: shown(alarm.kind.severity), text: alarm.text }
+    let (title, text) = (alarm.text.title().to_owned(), alarm.text.to_string());
+    v1::Alarm { id: alarm.id, severity: shown(alarm.kind.severity), title, text }
 }
 
 /// Returns a target as a request defines it, with its secrets.

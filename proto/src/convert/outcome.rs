@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use cluster::command::{Done, Kind, Outcome, Rejected};
 
 use super::oneof::same_oneof;
-use super::{ConvertError, Result, part, required, same_variants, text};
+use super::{ConvertError, Result, part, required, same_variants};
 use crate::wire::{self, done, outcome, rejected};
 
 same_variants! {
@@ -42,7 +42,7 @@ same_oneof! {
     }
     write {
         Rejected::Invalid { field, problem } => {
-            Self::Invalid(rejected::Invalid { field: (*field).to_owned(), problem: text(problem) })
+            Self::Invalid(rejected::Invalid { field: (*field).to_owned(), problem: problem.to_string() })
         }
     }
     read {

@@ -112,7 +112,7 @@ pub fn shown(state: &State, asked: &v1::ForeseeRequest, forecast: Forecast) -> v
         pause_ms: pause.as_millis(),
         note,
     };
-    let blocker = |Blocker { container, stays_on, text, remedy }| v1::PlannedBlocker {
+    let blocker = |Blocker { container, stays_on, text, remedy, awaits_sibling: _ }| v1::PlannedBlocker {
         container: container.to_string(),
         stays_on: name(stays_on),
         text,

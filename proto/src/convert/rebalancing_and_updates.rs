@@ -76,7 +76,7 @@ pub fn rebalancing(state: &State) -> v1::GetRebalanceReply {
         moves,
         container: last.map_or_else(String::new, |last| state.container_name(last.container)),
         to: last.map_or_else(String::new, |last| state.node_name(last.to)),
-        outcome: if pass.is_some() { String::new() } else { text(outcome) },
+        outcome: if pass.is_some() { String::new() } else { outcome.to_string() },
         revision: state.revision().0,
         no_majority: None,
     }
@@ -98,7 +98,7 @@ pub fn update(state: &State, waits_for: String) -> v1::GetUpdateReply {
         status: v1::UpdateStatus::from(update.status).into(),
         begun_unix_ms: state.date(update.begun_at).0,
         nodes: nodes.into_iter().map(node).collect(),
-        fault: text(&update.fault),
+        fault: update.fault.to_string(),
         ..reply
     }
 }

@@ -4,11 +4,8 @@
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, MessageDescriptor, ReflectMessage as _, Value};
 
-use super::hidden::HIDDEN;
+use crate::program_output::{self, HIDDEN};
 use crate::rest::POOL;
-
-/// Words that agents put before the output of a probe or of another program. A number or a time follows, then `: `.
-const BEFORE_OUTPUT: [&str; 2] = ["exit code ", "no end within "];
 
 /// The type of the answers of one method.
 #[derive(Clone)]
@@ -39,8 +36,8 @@ impl Answers {
 pub fn error_without_secrets(status: &tonic::Status) -> Option<tonic::Status> {
     let (mut problem, mut is_changed) = (crate::Problem::from(status), false);
     for text in std::iter::once(&mut problem.message).chain(&mut problem.hint) {
-        if let Some(start) = start_of_output(text) {
-            (*text, is_changed) = (format!("{}{HIDDEN}", &text[..start]).into(), true);
+        if let Some(hidden) = program_output::hidden(text) {
+            (*text, is_changed) = (hidden.into(), true);
         }
     }
     is_changed.then(|| problem.into())
@@ -69,27 +66,12 @@ fn hide(value: &mut Value) {
         Value::List(values) => values.iter_mut().for_each(hide),
         Value::Map(values) => values.values_mut().for_each(hide),
         Value::String(text) => {
-            if let Some(start) = start_of_output(text) {
-                text.replace_range(start.., HIDDEN);
+            if let Some(hidden) = program_output::hidden(text) {
+                *text = hidden;
             }
         }
         _ => {}
     }
-}
-
-/// Returns a text without the output of a program that it quotes.
-pub fn without_output(text: &str) -> String {
-    start_of_output(text).map_or_else(|| text.to_owned(), |start| format!("{}{HIDDEN}", &text[..start]))
-}
-
-fn start_of_output(text: &str) -> Option<usize> {
-    let ends = BEFORE_OUTPUT.iter().flat_map(|words| text.match_indices(words)).map(|(at, words)| at + words.len());
-    let output = |end: usize| {
-        let rest =
-            text[end..].trim_start_matches(|letter: char| letter.is_ascii_digit() || "-. dhmins".contains(letter));
-        Some(text.len() - rest.strip_prefix(": ")?.len())
-    };
-    ends.filter_map(output).min()
 }
 
 #[cfg(test)]
@@ -110,14 +92,6 @@ mod tests {
         let why = v1::WhyReply { lines: lines.map(str::to_owned).into(), ..Default::default() };
         let hidden = ["db: exit code 1: (hidden)", "no end within 500 ms: (hidden)", lines[2]];
         assert_eq!(shown("ContainerService/Why", &why).lines, hidden);
-    }
-
-    #[test]
-    fn output_is_found_after_a_time_in_any_unit() {
-        for millis in [250, 3_200, 90_000, 3_600_000] {
-            let text = format!("no end within {}: secret", cluster::Span::millis(millis));
-            assert_eq!(start_of_output(&text).map(|start| &text[start..]), Some("secret"), "{text}");
-        }
     }
 
     #[test]

@@ -53,7 +53,7 @@ same_fields! {
     MirrorFinding = wire::MirrorFinding {
         volume, storage, version, state, address, ask with empty_is_none, has_removed, usage with omit_default, result,
     }
-    WatchedVolume = wire::WatchedVolume { volume, storage, bytes, mirror }
+    WatchedVolume = wire::WatchedVolume { volume, storage, bytes, mirror, owner }
     MirrorOrder = wire::MirrorOrder {
         port, bytes, version, is_open, secret, own, peer, is_peer_up, peer_leaves, is_held_elsewhere, removes, is_fresh,
         can_seal, seals, is_peer_leaving, reports_usage, task, awaits_seed, seed, sync_rate, peer_spare,

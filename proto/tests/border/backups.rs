@@ -29,7 +29,7 @@ fn check_at(needed: u32, change: impl FnOnce(&mut PersistentState, &mut Containe
 #[test]
 fn snapshot_holds_targets_results_and_runs() {
     check(|persistent, container| {
-        let (backups, fault) = (&mut persistent.backups, Arc::<str>::from("why"));
+        let (backups, fault) = (&mut persistent.backups, cluster::StoredReason::old("why"));
         let [a, b, c, d, e, f] = [1, 2, 3, 4, 5, 6].map(WallTime);
         let maintenance = Maintenance {
             scheduled: a,
@@ -51,7 +51,7 @@ fn snapshot_holds_targets_results_and_runs() {
             pins: Default::default(),
         };
         backups.targets.insert(name("vault"), Arc::new(target));
-        let (good, verify_fault) = (Some(backup()), "other".into());
+        let (good, verify_fault) = (Some(backup()), cluster::StoredReason::old("other"));
         let coverage = Coverage {
             since: a,
             good,
@@ -65,7 +65,8 @@ fn snapshot_holds_targets_results_and_runs() {
         backups.coverage.insert((name("vault"), Subject::Container(container.id)), Arc::new(coverage));
         let (attempt, copy) = (Some(Attempt { node: NodeId(2), epoch: Epoch(3), begun: d }), Some(container.id));
         for (number, work) in (1..).zip(works()) {
-            let (asked, fault, made, text) = (Revision(9), fault.clone(), Some(backup()), "work".into());
+            let (asked, fault, made, text) =
+                (Revision(9), fault.clone(), Some(backup()), cluster::StoredReason::old("work"));
             let (list, ended) =
                 if number % 2 == 0 { (&mut backups.runs, WallTime(0)) } else { (&mut backups.history, e) };
             let run = Run {
@@ -80,7 +81,7 @@ fn snapshot_holds_targets_results_and_runs() {
                 ended,
                 made,
                 text,
-                note: "".into(),
+                note: Default::default(),
             };
             list.insert(number, Arc::new(run));
             backups.last_run = number;
@@ -108,7 +109,7 @@ fn snapshot_holds_what_backups_add_to_a_container() {
 #[test]
 fn snapshot_holds_what_level_16_adds_to_a_record() {
     let records = [
-        Coverage { verify_note: "note".into(), ..Coverage::default() },
+        Coverage { verify_note: cluster::StoredReason::old("note"), ..Coverage::default() },
         Coverage { outdated: Revision(3), ..Coverage::default() },
         Coverage { origin: "ab/c1".into(), ..Coverage::default() },
         Coverage { good: Some(Backup { left_out: "left out: /a".into(), ..backup() }), ..Coverage::default() },

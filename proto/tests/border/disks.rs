@@ -21,8 +21,9 @@ fn a_snapshot_holds_disks_and_their_members() {
     let (id, epoch, text) = (member.id, Epoch(2), Arc::<str>::from("why"));
     Arc::make_mut(&mut member.spec).disks = [part()].into();
     persistent.containers.insert(id, Arc::new(member));
-    let release = Some(Release { urgency: Urgency::End, reason: text.clone(), is_blocked: true });
-    let held = Reservation { number: 7, epoch, stage: ReservationStage::Mounted, reason: text.clone(), release };
+    let reason = cluster::StoredReason::old(&text);
+    let release = Some(Release { urgency: Urgency::End, reason: reason.clone(), is_blocked: true });
+    let held = Reservation { number: 7, epoch, stage: ReservationStage::Mounted, reason: reason.clone(), release };
     let disk = Disk {
         name: pg(),
         id: DiskId(40),
@@ -36,11 +37,11 @@ fn a_snapshot_holds_disks_and_their_members() {
             DiskMemberState { epoch, is_ready: true, wants: true, asked: 9, fault: Some(text.clone()) },
         )]
         .into(),
-        next: Some((id, text.clone())),
+        next: Some((id, reason.clone())),
         is_kept_free: true,
         snapshots: vec![DiskSnapshot { name: pg(), number: 3, taken: WallTime(5), replaced: None }],
         job: Some(DiskJob { number: 8, container: id, epoch, operation: DiskOperation::Restore, snapshot: pg() }),
-        job_fault: Some(text),
+        job_fault: Some(reason),
     };
     persistent.disks.insert(pg(), Arc::new(disk));
     let state = State::restore(persistent);

@@ -31,7 +31,11 @@ fn every_stage_of_a_live_move_comes_back() {
     for stage in stages {
         let live = Live {
             stage,
-            failed_migration: Some(FailedMigration { at: WallTime(5), reason: "refused".into(), count: 2 }),
+            failed_migration: Some(FailedMigration {
+                at: WallTime(5),
+                reason: cluster::StoredReason::old("refused"),
+                count: 2,
+            }),
             rehearses: false,
         };
         assert_eq!(Live::try_from(wire::Live::from(&live)).expect("reads"), live);
@@ -139,7 +143,7 @@ fn last_migration_and_suspended_checks_come_back_and_need_their_level() {
     let plain = Container::clone(samples::state().containers().next().expect("a container"));
     let ends = [
         LastMigration::Succeeded,
-        LastMigration::LostMemory { reason: "no file".into() },
+        LastMigration::LostMemory { reason: cluster::StoredReason::old("no file") },
         LastMigration::LostState { epoch: Epoch(4), what: "a route".into() },
     ];
     let migrated = ends.map(|end| Container { last_migration: Some(end.into()), ..plain.clone() });

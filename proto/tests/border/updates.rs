@@ -17,7 +17,7 @@ fn snapshot_holds_an_update_and_a_pass() {
         options: OPTIONS,
         status: UpdateStatus::Paused,
         since: WallTime(7),
-        fault: "code 1".into(),
+        fault: cluster::StoredReason::old("code 1"),
         unwell: [container].into(),
     }));
     let (step, entered, output, had) = (UpdateStep::Rebooting, Revision(8), "new kernel".into(), [container].into());
@@ -35,7 +35,7 @@ fn snapshot_holds_an_update_and_a_pass() {
     persistent.rebalancing = Rebalancing {
         pass: Some(Pass { begun: Revision(10), live_only: true, moves: 2 }),
         last_move: Some(RebalanceMove { container, to: node, begun: WallTime(11) }),
-        outcome: "1 move".into(),
+        outcome: cluster::StoredReason::old("1 move"),
     };
     let state = State::restore(persistent);
     let read = snapshot::decode(&snapshot::encode(&state).flatten().collect::<Vec<u8>>()).expect("whole");

@@ -427,6 +427,7 @@ fn entries_and_snapshots_ask_for_no_higher_level_than_they_need() {
             _ if ["site", "rename", "lease", "move_in"].iter().any(|it| name.starts_with(it)) => {
                 cluster::level::EXTERNALS
             }
+            _ if name == "typed_reason" => cluster::level::REASONS,
             _ if ["backup.10", "backup.11", "backup.12"].contains(&&*name) => cluster::level::BACKUP_RECORDS,
             _ if (13..=16).any(|number| name == format!("backup.{number}")) => cluster::level::WAYS_BACK,
             cluster::Command::Backup(_) => cluster::level::BACKUPS,
@@ -523,7 +524,7 @@ fn what_came_after_the_first_level_comes_back_and_asks_for_its_own() {
         Trigger::StorageLost { from: NodeId(4), storage: disks.clone() },
         Trigger::GivenUp { on: NodeId(6) },
         Trigger::FailoverAsked,
-        Trigger::Failed { on: NodeId(7), what: "exit code 1".into() },
+        Trigger::Failed { on: NodeId(7), what: cluster::StoredReason::old("exit code 1") },
     ];
     let reasons = [
         Rejection::StorageLost { storage: disks.clone(), fault },
@@ -567,7 +568,7 @@ fn failure_history_comes_back_and_asks_for_its_level() {
         hold: Some("repair".into()),
         start_retries: 0,
     };
-    let given_up = Unplaced::GivenUp { on: NodeId(9), reason: "3 restarts".into() };
+    let given_up = Unplaced::GivenUp { on: NodeId(9), reason: cluster::StoredReason::old("3 restarts") };
     let changes: [&dyn Fn(&mut Container); 3] = [
         &|it| it.failure_history = Some(Arc::new(failure_history.clone())),
         &|it| it.placement = Placement::Unplaced { since: cluster::Revision(10), reason: given_up.clone() },

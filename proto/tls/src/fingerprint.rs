@@ -25,8 +25,14 @@ impl Fingerprint {
     /// Name of its file in a data directory.
     pub const FILE: &str = "hardware";
     /// The message that a copy gives in place of joining its cluster.
-    pub const OF_A_COPY: &str = "this machine has other network cards and another address than the one that joined, so it may be a \
-        clone, and stays out of the cluster; if the original is gone for good, run `quoratectl reconnect --new-hardware`";
+    pub const MAY_BE_A_COPY: &str = "this machine has other network cards and another address than the one that joined, so it may be a \
+        clone, and stays out of the cluster";
+    pub const REMEDY: &str = "if the original is gone for good, run `quoratectl reconnect --new-hardware`";
+
+    /// Returns both in one line.
+    pub fn text_of_a_copy() -> String {
+        format!("{}; {}", Fingerprint::MAY_BE_A_COPY, Fingerprint::REMEDY)
+    }
 
     pub fn of_this_machine(address: IpAddr, interface: &str) -> Fingerprint {
         Fingerprint { address, interface: interface.to_owned(), registered_at: 0, cards: cards(Path::new(INTERFACES)) }

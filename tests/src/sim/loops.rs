@@ -71,7 +71,8 @@ impl Observations for Seen<'_> {
 
     fn alarms(&self, state: &State) -> Vec<Alarm> {
         let down = state.nodes().filter(|node| node.up().is_none());
-        let down = down.map(|node| AlarmKind::NODE_DOWN.about(&node.name, format!("{} is down", node.name)));
+        let down = down
+            .map(|node| AlarmKind::NODE_DOWN.about(&node.name, cluster::AlarmText::new("is down").said_of(&node.name)));
         down.chain(cluster::query::updates::alarm(state)).collect()
     }
 }
@@ -240,10 +241,10 @@ impl World {
                     job,
                     home: None,
                     run: Some(run.number),
-                    note: drill_note(&original.spec, &[]).into(),
+                    note: drill_note(state, &original.spec, &[]),
                 })))
             }
-            _ => run.ending(""),
+            _ => run.passing(),
         }
     }
 

@@ -322,8 +322,10 @@ impl World {
                     self.moves.handed_off.insert(*container);
                     None
                 }
-                Event::HandoverAborted { container, reason, .. } => Some(container)
-                    .filter(|_| reason.starts_with("the live migration failed") && !reason.ends_with(NO_ROOM)),
+                Event::HandoverAborted { container, reason, .. } => Some(container).filter(|_| {
+                    reason.to_string().starts_with("the live migration failed")
+                        && !reason.to_string().ends_with(NO_ROOM)
+                }),
                 Event::Planned(PlannedEvent::Rehearsed { container, .. }) => Some(container),
                 Event::NodeIntentChanged { node, .. } => {
                     self.judge_maintenance(member, *node);

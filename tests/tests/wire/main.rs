@@ -143,7 +143,7 @@ fn agent_says() -> Vec<from_agent::Message> {
         architecture: String::new(),
         version: Default::default(),
     };
-    let failed = wire::TaskFailed { reason: "bad-archive".into(), text: "entry".into() };
+    let failed = wire::TaskFailed { reason: "bad-archive".into(), text: "entry".into(), field: String::new() };
     all.push(word(task_report::Report::Progress(progress)));
     all.push(word(task_report::Report::Imported(imported)));
     all.push(word(task_report::Report::Failed(failed)));
@@ -262,7 +262,7 @@ fn agent_hears() -> Vec<to_agent::Message> {
 
 fn inside_says() -> Vec<from_inside::Message> {
     use from_inside::Message as From;
-    let failed = wire::TaskFailed { reason: "not-running".into(), text: "it is not here".into() };
+    let failed = wire::TaskFailed { reason: "not-running".into(), text: "it is not here".into(), field: String::new() };
     vec![
         From::Hello(wire::TalkHello { agent: Some(agent_hello()), task: 7 }),
         From::Begun(wire::Nothing {}),

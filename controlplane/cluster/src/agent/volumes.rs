@@ -18,6 +18,8 @@ pub struct WatchedVolume {
     /// The room that its file system is to offer.
     pub bytes: u64,
     pub mirror: Option<MirrorOrder>,
+    /// The name of its container or disk, for the node's log.
+    pub owner: Arc<str>,
 }
 
 /// One node's view of a [`Mirror`].

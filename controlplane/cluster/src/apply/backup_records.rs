@@ -52,7 +52,7 @@ impl Step<'_> {
                     coverage.outdated = Revision(0);
                 }
                 coverage.good = run.made.clone().or(coverage.good.take());
-                (coverage.tried, coverage.fault) = (now, Arc::clone(&run.fault));
+                (coverage.tried, coverage.fault) = (now, run.fault.clone());
             });
         }
         match run.made {
@@ -74,7 +74,7 @@ impl Step<'_> {
                 (false, _) => WallTime(0),
             };
             if !end.is_busy || now.since(maintenance.busy_since) >= BUSY_MAX {
-                maintenance.fault = Arc::clone(&run.fault);
+                maintenance.fault = run.fault.clone();
             }
             // A lock of a run that could still be alive has stayed, or may yet come.
             let is_unlocked = run.attempt.is_some_and(|attempt| attempt.begun >= maintenance.unlock_at);

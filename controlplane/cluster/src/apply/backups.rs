@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use super::backup_records::ATTEMPT_ENDS;
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, valid, wrong_state};
-use crate::command::{BackupCommand, Creation, RunEnd};
+use crate::command::{BackupCommand, Creation, RunEnd, reworded};
 use crate::event::{BackupEvent, BackupNews, Event};
 use crate::level::{BACKUP_RECORDS, WAYS_BACK};
 use crate::model::backup::{
-    Attempt, BACKUP_TARGETS_MAX, Backup, BackupTarget, DiskFill, DiskSource, FileRestore, NOT_VERIFIED, RUNS_MAX,
-    Repository, Run, Schedule, Subject, Work,
+    Attempt, BACKUP_TARGETS_MAX, Backup, BackupTarget, DiskFill, DiskSource, FileRestore, RUNS_MAX, Repository, Run,
+    Schedule, Subject, Work,
 };
 use crate::model::container::{Container, Desired};
 use crate::model::decision::Trigger;
@@ -19,12 +19,12 @@ use crate::model::disk::{Disk, DiskSnapshot};
 use crate::model::ids::{ContainerId, Name};
 use crate::model::job::{Job, SNAPSHOTS_MAX, Snapshot};
 use crate::model::names::Names as _;
+use crate::model::reason::{Reason, StoredReason};
 use crate::model::time::{Span, WallTime};
 use crate::query::{backups, placement};
 
 /// Number of lost attempts after which a run has failed.
 const LOSSES_MAX: u32 = 5;
-const CANCELLED: &str = "it was cancelled";
 /// Maximum length of the ids of a cluster and a container.
 const ORIGIN_MAX: usize = 64;
 /// Highest id that another cluster can have given out.
@@ -52,9 +52,10 @@ impl Step<'_> {
             }
             &BackupCommand::Begin { run, losses, node, epoch } => {
                 let (run, attempt) = (self.run(run, losses)?, Attempt { node, epoch, begun: self.state.clock() });
-                if let Some(why) =
-                    run.attempt.map(|_| "it has begun".to_owned()).or(backups::loss(self.state, &run.work, attempt))
-                {
+                if run.attempt.is_some() {
+                    return Err(wrong_state(format!("{} cannot begin: it has begun", run.text)));
+                }
+                if let Some(why) = backups::loss(self.state, &run.work, attempt) {
                     return Err(wrong_state(format!("{} cannot begin: {why}", run.text)));
                 }
                 let run = Run { attempt: Some(attempt), ..run };
@@ -80,7 +81,7 @@ impl Step<'_> {
             BackupCommand::Pin { target, backup, note } => self.pin(target, backup, note.as_ref())?,
             BackupCommand::Cancel { run } => {
                 let run = self.state.backups().runs.get(run).ok_or_else(|| not_found(Kind::Run, run))?;
-                self.fail(Run::clone(run), CANCELLED);
+                self.fail(Run::clone(run), &Reason::Cancelled);
             }
             BackupCommand::Create(creation) => return self.create_restored(creation),
             BackupCommand::SkipIds { highest } if *highest > ID_MAX => {
@@ -108,7 +109,10 @@ impl Step<'_> {
         let old = targets.get(name).cloned();
         match &old {
             None if targets.len() >= BACKUP_TARGETS_MAX => {
-                return Err(invalid("name", format!("there are {BACKUP_TARGETS_MAX} targets, the most there can be")));
+                return Err(invalid(
+                    "name",
+                    reworded!("there are {BACKUP_TARGETS_MAX} targets, which is the limit", was "there are {BACKUP_TARGETS_MAX} targets, the most there can be"),
+                ));
             }
             Some(old) if old.repository.address != repository.address => {
                 return Err(invalid("address", "the address of a target never changes; remove it and add it again"));
@@ -133,10 +137,10 @@ impl Step<'_> {
         });
         let writes = |run: &&Arc<Run>| repository.is_read_only && run.work.writes_to() == Some(name);
         for run in self.state.backups().runs.clone().values().filter(writes) {
-            self.fail(Run::clone(run), "its target was made read-only");
+            self.fail(Run::clone(run), &Reason::TargetMadeReadOnly);
         }
         if repository.is_read_only {
-            self.change_maintenance(name, |maintenance| maintenance.fault = Arc::default());
+            self.change_maintenance(name, |maintenance| maintenance.fault = StoredReason::default());
         }
         let text = format!("backup target {name} {}", if old.is_some() { "changed" } else { "added" });
         self.tell_of_target(BackupNews::TargetChanged, text);
@@ -157,7 +161,7 @@ impl Step<'_> {
             return Err(Rejected::InUse { kind: Kind::BackupTarget, what: name.as_str().into(), by });
         }
         for run in self.state.backups().runs.clone().values().filter(|run| run.work.target() == Some(name)) {
-            self.fail(Run::clone(run), "its target was removed");
+            self.fail(Run::clone(run), &Reason::TargetRemoved);
         }
         self.state.drop_target(name);
         self.tell_of_target(
@@ -198,7 +202,7 @@ impl Step<'_> {
             (Work::RestoreFiles(files), Some(it))
                 if it.desired == Desired::Stopped && self.state.has_level(crate::level::REPAIRS) =>
             {
-                it.spec.check_path_at_rest(&files.to).map_err(wrong_state)
+                it.spec.check_path_at_rest(&files.to).map_err(|reason| wrong_state(reason.to_string()))
             }
             (Work::Snapshot { .. } | Work::RestoreFiles(_), Some(it)) if it.desired != Desired::Running => {
                 Err(wrong_state(format!("{} does not run; start it first", it.spec.name)))
@@ -289,7 +293,7 @@ impl Step<'_> {
             }
             _ => {}
         }
-        let (number, text) = (self.state.new_run_number(), self.state.work_text(&work).into());
+        let (number, text) = (self.state.new_run_number(), self.state.storable(&self.state.describe_work(&work)));
         let (attempt, copy, fault, ended, made, note) = Default::default();
         let asked = self.index;
         let run = Run { number, work, asked, is_scheduled, losses: 0, attempt, copy, fault, ended, made, text, note };
@@ -297,21 +301,23 @@ impl Step<'_> {
         self.state.put_run(run);
     }
 
-    fn lose(&mut self, run: Run, reason: &str) {
+    fn lose(&mut self, run: Run, reason: &StoredReason) {
         if run.losses + 1 >= LOSSES_MAX || run.copy.is_some() {
             let is_in_loop = matches!(run.work, Work::RestoreFiles(_)) && self.state.has_level(WAYS_BACK);
-            let remedy = if is_in_loop { "; if the container keeps restarting, stop it first" } else { "" };
-            return self.fail(run, &format!("it was interrupted again and again: {reason}{remedy}"));
+            let cause = reason.cause();
+            let fault =
+                if is_in_loop { Reason::InterruptedByRestarts { cause } } else { Reason::Interrupted { cause } };
+            return self.fail(run, &fault);
         }
         self.note_lock(&run, true);
         self.tell_of_run(&run, BackupNews::Lost, &format!("was interrupted, and begins again: {reason}"));
-        self.state.put_run(Run { losses: run.losses + 1, attempt: None, fault: valid::fault(reason), ..run });
+        self.state.put_run(Run { losses: run.losses + 1, attempt: None, fault: valid::stored_fault(reason), ..run });
     }
 
     /// Ends a run whose node may not know of that.
-    fn fail(&mut self, run: Run, fault: &str) {
+    fn fail(&mut self, run: Run, fault: &Reason) {
         self.note_lock(&run, true);
-        self.end(run, &RunEnd { fault: fault.into(), ..RunEnd::default() }, Attempts::MayGoOn);
+        self.end(run, &RunEnd { fault: self.state.storable(fault), ..RunEnd::default() }, Attempts::MayGoOn);
     }
 
     fn end(&mut self, run: Run, end: &RunEnd, attempts: Attempts) {
@@ -319,8 +325,8 @@ impl Step<'_> {
         let made = end.made.clone().filter(|_| end.fault.is_empty());
         let made = made.map(|made| Backup { at: begun, left_out: valid::fault(&made.left_out), ..made });
         let note = [&end.note, &run.note].into_iter().find(|note| !note.is_empty() && end.fault.is_empty());
-        let note = note.map(|note| valid::fault(note)).unwrap_or_default();
-        let mut run = Run { fault: valid::fault(&end.fault), ended: now, made, note, ..run };
+        let note = note.map(valid::stored_fault).unwrap_or_default();
+        let mut run = Run { fault: valid::stored_fault(&end.fault), ended: now, made, note, ..run };
         let mut news = (BackupNews::Done, BackupNews::Failed);
         match run.work.clone() {
             Work::Save { target, subject } => {
@@ -328,7 +334,7 @@ impl Step<'_> {
                 self.saved(&run, &target, subject, end);
             }
             Work::Verify { target, container } => {
-                let passed = if run.note.starts_with(NOT_VERIFIED) { BackupNews::Done } else { BackupNews::Verified };
+                let passed = if run.note.is_inconclusive() { BackupNews::Done } else { BackupNews::Verified };
                 news = (passed, BackupNews::NotVerified);
                 self.verified(&run, &target, container);
             }
@@ -339,7 +345,9 @@ impl Step<'_> {
                 }
             }
             Work::Snapshot { container, name, .. } if run.fault.is_empty() => {
-                run.fault = self.keep_snapshot(&run, container, name).err().map(|why| why.stored()).unwrap_or_default();
+                if let Err(rejected) = self.keep_snapshot(&run, container, name) {
+                    run.fault = self.as_fault(rejected);
+                }
             }
             Work::RestoreFiles(_) => {
                 let is_untouched = attempts == Attempts::Ended || run.attempt.is_none();
@@ -352,22 +360,22 @@ impl Step<'_> {
             Work::Move(order) => self.end_move(&mut run, &order),
             _ => {}
         }
-        match (&*run.fault, &run.made) {
-            ("", Some(made)) => self.tell_of_run(&run, news.0, &format!("is done: {made}")),
-            ("", None) if !run.note.is_empty() => self.tell_of_run(&run, news.0, &format!("is done: {}", run.note)),
-            ("", None) => self.tell_of_run(&run, news.0, "is done"),
-            (fault, _) => self.tell_of_run(&run, news.1, &format!("has failed: {fault}")),
+        match &run.made {
+            _ if !run.fault.is_empty() => self.tell_of_run(&run, news.1, &format!("has failed: {}", run.fault)),
+            Some(made) => self.tell_of_run(&run, news.0, &format!("is done: {made}")),
+            None if !run.note.is_empty() => self.tell_of_run(&run, news.0, &format!("is done: {}", run.note)),
+            None => self.tell_of_run(&run, news.0, "is done"),
         }
         self.state.close_run(run);
     }
 
     fn verified(&mut self, run: &Run, target: &Name, container: ContainerId) {
         let (now, counts) = (self.state.clock(), self.state.has_level(WAYS_BACK));
-        if &*run.fault != CANCELLED {
+        if !run.fault.is(&Reason::Cancelled) {
             self.change_coverage(target, Subject::Container(container), |coverage| {
-                (coverage.verified, coverage.verify_fault) = (now, Arc::clone(&run.fault));
-                coverage.verify_note = Arc::clone(&run.note);
-                let is_inconclusive = counts && run.note.starts_with(NOT_VERIFIED);
+                (coverage.verified, coverage.verify_fault) = (now, run.fault.clone());
+                coverage.verify_note = run.note.clone();
+                let is_inconclusive = counts && run.note.is_inconclusive();
                 coverage.inconclusive = if is_inconclusive { coverage.inconclusive.saturating_add(1) } else { 0 };
             });
         }
@@ -392,7 +400,7 @@ impl Step<'_> {
     }
 
     /// Ends the restores of files that wait for a rescue of `container`, which would otherwise ask for the next one.
-    pub(super) fn end_file_restores(&mut self, container: &Container, reason: &str) {
+    pub(super) fn end_file_restores(&mut self, container: &Container, reason: &Reason) {
         let waits = |run: &&Arc<Run>| {
             container.is_in_rescue() && matches!(&run.work, Work::RestoreFiles(it) if it.container == container.id)
         };
@@ -402,16 +410,16 @@ impl Step<'_> {
     }
 
     /// Ends the verification for which `copy` could not be restored.
-    pub(super) fn drill_failed(&mut self, copy: ContainerId, reason: &str) {
+    pub(super) fn drill_failed(&mut self, copy: ContainerId, cause: Arc<Reason>) {
         if let Some(run) = self.state.backups().runs.values().find(|run| run.copy == Some(copy)) {
-            self.fail(Run::clone(run), &format!("it could not be restored: {reason}"));
+            self.fail(Run::clone(run), &Reason::NotRestored { cause });
         }
     }
 
     /// Ends the verification for which `copy` was not made, without a verdict.
-    pub(super) fn drill_not_made(&mut self, copy: ContainerId, reason: &str) {
+    pub(super) fn drill_not_made(&mut self, copy: ContainerId, cause: Arc<Reason>) {
         if let Some(run) = self.state.backups().runs.values().find(|run| run.copy == Some(copy)) {
-            let end = RunEnd { note: format!("{NOT_VERIFIED}: {reason}").into(), ..RunEnd::default() };
+            let end = RunEnd { note: self.state.storable(&Reason::NotVerified { cause }), ..RunEnd::default() };
             self.end(Run::clone(run), &end, Attempts::Ended);
         }
     }
@@ -478,7 +486,7 @@ impl Step<'_> {
             // Reading the backups of its disks may have taken hours, which do not count for the copy.
             let begun = |attempt: Attempt| if note.is_empty() { attempt.begun } else { self.state.clock() };
             let attempt = run.attempt.map(|attempt| Attempt { begun: begun(attempt), ..attempt });
-            self.state.put_run(Run { copy: Some(copy), attempt, note: valid::fault(note), ..run });
+            self.state.put_run(Run { copy: Some(copy), attempt, note: valid::stored_fault(note), ..run });
         }
         Ok(created)
     }

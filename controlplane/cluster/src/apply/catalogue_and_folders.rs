@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, valid};
+use crate::command::reworded;
 use crate::event::{Event, ExternalsEvent};
 use crate::model::catalogue_and_folders::{Externals, ExternalsCommand, FOLDER_USES_MAX, FOLDERS_MAX, Folder};
 use crate::model::container::{Container, ContainerSpec};
@@ -73,7 +74,10 @@ fn check_folder(externals: &Externals, Folder { name, path, mount_point, read_on
     check_path("path", path)?;
     valid::path("mount_point", mount_point)?;
     if !mount_point.starts_with('/') || !Path::new(&**path).starts_with(&**mount_point) {
-        return Err(invalid("mount_point", format!("{mount_point:?} is neither {path} nor a folder above it")));
+        return Err(invalid(
+            "mount_point",
+            reworded!("{mount_point:?} is neither {path} nor a directory above it", was "{mount_point:?} is neither {path} nor a folder above it"),
+        ));
     }
     if let Some(there) = externals.folder(name) {
         return Err(Rejected::NameTaken { kind: Kind::Folder, name: name.as_str().into(), holder: there.path.clone() });

@@ -5,15 +5,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::containers::doing;
+use super::containers::busy;
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, valid, wrong_state};
-use crate::command::ChangeOfSpec;
+use crate::command::{ChangeOfSpec, RefusalText, reworded};
 use crate::event::{Event, ExternalsEvent};
 use crate::model::container::{AfterStop, Container, ContainerSpec, Desired, Order, Placement};
 use crate::model::decision::Trigger;
 use crate::model::failures::BudgetSettings;
 use crate::model::ids::{ContainerId, Epoch, Name, NodeId, Revision};
 use crate::model::names::Names as _;
+use crate::model::reason::{Wording, Words as _};
 use crate::model::resources::Resources;
 use crate::query::placement::{self, Unplaceable};
 
@@ -37,12 +38,11 @@ impl Step<'_> {
         }
         self.check_spec(spec, annotations)?;
         if there.spec.networks != spec.networks && !self.state.has_level(crate::level::NETWORK_CHANGES) {
-            let problem = "its addresses are its own until it is deleted; create another container";
+            let problem = reworded!("the networks of a container cannot change, because it keeps its addresses until it is deleted; create another container", was "its addresses are its own until it is deleted; create another container");
             return Err(invalid("networks", problem));
         }
         if there.spec.storage != spec.storage && there.epoch > Epoch(0) {
-            let problem = format!(
-                "its files lie on {}; first take them along with `quoratectl container move {} --storage {}`",
+            let problem = reworded!("its volume is on {}; first take them along with `quoratectl container move {} --storage {}`", was "its files lie on {}; first take them along with `quoratectl container move {} --storage {}`",
                 there.spec.storage, spec.name, spec.storage
             );
             return Err(invalid("storage", problem));
@@ -117,8 +117,7 @@ impl Step<'_> {
         let name = container.spec.name.clone();
         if let Some(held) = container.assignment().cloned() {
             if held.is_handover() {
-                let doing = doing(&held.order);
-                return Err(wrong_state(format!("{name} is {doing}; try again afterwards")));
+                return Err(busy(&name, &held.order));
             }
             self.has_room(held.node, container.spec_in_force().resources, resources)?;
         }
@@ -147,7 +146,10 @@ impl Step<'_> {
         let lacks_memory = after.memory_bytes > before.memory_bytes.max(left.memory_bytes);
         if lacks_memory || after.cpu_millis > before.cpu_millis.max(left.cpu_millis) {
             let node = self.state.node_name(node);
-            let problem = format!("{node} has room for {left}; `quoratectl container move` finds another node");
+            let problem = reworded!(
+                "{node} has capacity for {left}; `quoratectl container move` finds another node",
+                was "{node} has room for {left}; `quoratectl container move` finds another node"
+            );
             return Err(wrong_state(problem));
         }
         Ok(())
@@ -161,10 +163,7 @@ impl Step<'_> {
                 assignment.order = Order::Stop { then: AfterStop::Restart };
                 self.fits_as_changed(container)
             }
-            order => {
-                let doing = doing(order);
-                Err(wrong_state(format!("{} is {doing}; try again afterwards", container.spec.name)))
-            }
+            order => Err(busy(&container.spec.name, order)),
         }
     }
 
@@ -177,8 +176,16 @@ impl Step<'_> {
         match Unplaceable::of(&decision) {
             None => Ok(()),
             Some(nowhere) => {
-                let (name, why) = (&container.spec.name, nowhere.stored_summary());
-                Err(wrong_state(format!("no node would take {name} as it is to be now: {why}; it runs on as it is")))
+                let name = &container.spec.name;
+                let words = |wording| match (wording, nowhere.rejections.words(wording)) {
+                    (Wording::Old, why) => {
+                        format!("no node would take {name} as it is to be now: {why}; it runs on as it is")
+                    }
+                    (_, why) => {
+                        format!("no node could run {name} with this spec: {why}. The running container is unchanged")
+                    }
+                };
+                Err(wrong_state(RefusalText::worded(words)))
             }
         }
     }
@@ -235,8 +242,7 @@ fn changed(
         return Ok(container);
     }
     if let Some(assignment) = there.assignment().filter(|assignment| assignment.is_handover()) {
-        let doing = doing(&assignment.order);
-        return Err(wrong_state(format!("{} is {doing}; try again afterwards", spec.name)));
+        return Err(busy(&spec.name, &assignment.order));
     }
     // These failures were those of the old spec.
     container.start_failures = Arc::default();

@@ -8,14 +8,16 @@ use planted::planted;
 
 use super::failures::Retry;
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, valid, wrong_state};
+use crate::command::{RefusalText, reworded};
 use crate::event::Event;
 use crate::model::container::{
     AfterStop, Assignment, Container, ContainerSpec, Desired, OnQuorumLoss, Order, Placement, Unplaced,
 };
 use crate::model::decision::{Decision, Trigger};
-use crate::model::ids::{ContainerId, Epoch, Incarnation, NodeId};
+use crate::model::ids::{ContainerId, Epoch, Incarnation, Name, NodeId};
 use crate::model::live::MoveMethod;
-use crate::model::names::{Names as _, Tell as _};
+use crate::model::names::Names as _;
+use crate::model::reason::{Reason, Wording, Words as _};
 use crate::model::rejection::Rejection;
 use crate::model::time::WallTime;
 use crate::query::moves;
@@ -29,7 +31,10 @@ impl Step<'_> {
         desired: Desired,
     ) -> Outcome {
         if desired == Desired::Deleted {
-            return Err(invalid("desired", "a container begins running or stopped"));
+            return Err(invalid(
+                "desired",
+                reworded!("a new container can be running or stopped", was "a container begins running or stopped"),
+            ));
         }
         self.check_spec(spec, annotations)?;
         if let Some(holder) = self.state.container_named(&spec.name) {
@@ -167,7 +172,7 @@ impl Step<'_> {
                     Order::Prepare { .. } | Order::Handoff { .. } => {
                         assignment.order = Order::Stop { then: AfterStop::Rest };
                         let (name, epoch) = (container.spec.name.clone(), assignment.epoch);
-                        let reason = "it is to stop".into();
+                        let reason = Reason::IsToStop.into();
                         self.events.push(Event::HandoverAborted { container: container.id, name, epoch, reason });
                     }
                 }
@@ -194,8 +199,7 @@ impl Step<'_> {
             | Order::Blocked { .. }
             | Order::AwaitingReceipt { .. }
             | Order::Job => {
-                let doing = doing(&assignment.order);
-                return Err(wrong_state(format!("{} is {doing}; try again afterwards", container.spec.name)));
+                return Err(busy(&container.spec.name, &assignment.order));
             }
         }
         self.put(container);
@@ -230,8 +234,7 @@ impl Step<'_> {
         has_addresses(&container)?;
         if let Some(assignment) = container.assignment() {
             if assignment.order != Order::Run {
-                let doing = doing(&assignment.order);
-                return Err(wrong_state(format!("{} is {doing}; try again afterwards", container.spec.name)));
+                return Err(busy(&container.spec.name, &assignment.order));
             }
             if target == Some(assignment.node) {
                 // Below that level the text is part of the state hash.
@@ -275,8 +278,9 @@ impl Step<'_> {
         match Unplaceable::of(&decision) {
             None => Ok(decision),
             Some(nowhere) => {
-                let problem = format!("no other node may take {}: {}", container.spec.name, nowhere.stored_summary());
-                Err(wrong_state(problem))
+                let name = &container.spec.name;
+                let words = |wording| format!("no other node may take {name}: {}", nowhere.rejections.words(wording));
+                Err(wrong_state(RefusalText::worded(words)))
             }
         }
     }
@@ -345,7 +349,9 @@ impl Step<'_> {
         }
         match &container.placement {
             Placement::Unplaced { reason: Unplaced::Held { .. }, .. } if !container.wants_place() => {
-                return Err(wrong_state(format!("{} is held; unhold it", container.spec.name)));
+                return Err(wrong_state(
+                    reworded!("{} is held; run `quoratectl container unhold {0}` first", was "{} is held; unhold it", container.spec.name),
+                ));
             }
             Placement::Unplaced { .. } => {}
             Placement::Assigned(assignment) => {
@@ -384,7 +390,7 @@ impl Step<'_> {
         if !container.wants_place() {
             return Err(wrong_state(format!("{} does not wait for a place", container.spec.name)));
         }
-        self.hold(container, Arc::clone(reason), Retry::Never);
+        self.hold(container, Reason::Operator { text: Arc::clone(reason) }, Retry::Never);
         Ok(Done::Container(id))
     }
 
@@ -493,9 +499,9 @@ impl Step<'_> {
         let (id, name) = (container.id, container.spec.name.clone());
         if let Some(hold) = &container.failure_history().hold
             && container.desired == Desired::Running
-            && reason.is_failure()
+            && let Some(failure) = reason.failure(self.state)
         {
-            let reason = format!("{}; on hold: {hold}", reason.told(self.state)).into();
+            let reason = Reason::FailedOnHold { cause: failure.into(), hold: Arc::clone(hold) };
             return self.hold(container, reason, Retry::Never);
         }
         let reason = match container.desired {
@@ -530,23 +536,35 @@ fn has_addresses(container: &Container) -> Result<(), Rejected> {
 }
 
 fn wanted_running(container: &Container) -> Result<(), Rejected> {
+    let name = &container.spec.name;
     match container.desired {
         Desired::Running => Ok(()),
-        desired => Err(wrong_state(format!("{} is wanted {desired}; start it first", container.spec.name))),
+        Desired::Stopped => Err(wrong_state(
+            reworded!("{name} is stopped; start it first", was "{name} is wanted stopped; start it first"),
+        )),
+        Desired::Deleted => {
+            Err(wrong_state(reworded!("{name} is being deleted", was "{name} is wanted deleted; start it first")))
+        }
     }
 }
 
-pub(super) fn doing(order: &Order) -> &'static str {
+/// Returns the refusal of a change that must wait until the container has carried out `order`.
+pub(super) fn busy(name: &Name, order: &Order) -> Rejected {
+    wrong_state(RefusalText::worded(|wording| format!("{name} is {}; try again afterwards", doing(order, wording))))
+}
+
+pub(super) fn doing(order: &Order, wording: Wording) -> &'static str {
     match order {
         Order::Run => "running",
         Order::Stop { .. } => "being stopped",
         Order::Prepare { .. } | Order::Handoff { .. } => "being handed over",
         Order::Blocked { .. } => "blocked in a handover",
         Order::AwaitingReceipt { .. } => "waiting for proof that its machine is off",
-        Order::Job => "not running, for there is work on its private area",
+        Order::Job if wording == Wording::Old => "not running, for there is work on its private area",
+        Order::Job => "not running, because a job works on its volume",
     }
 }
 
-fn infeasible(container: ContainerId, node: NodeId, rejection: &Rejection) -> Rejected {
-    Rejected::Infeasible { container, node, reason: rejection.to_string().into() }
+pub(super) fn infeasible(container: ContainerId, node: NodeId, rejection: &Rejection) -> Rejected {
+    Rejected::Infeasible { container, node, reason: RefusalText::worded(|wording| rejection.words(wording)) }
 }

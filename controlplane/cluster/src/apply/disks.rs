@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, valid, wrong_state};
-use crate::command::DiskCommand;
+use crate::command::{DiskCommand, RefusalText, reworded};
 use crate::event::{DiskEvent, Event, MemberEvent};
 use crate::model::container::ContainerSpec;
 use crate::model::disk::{
@@ -63,7 +63,10 @@ impl Step<'_> {
     fn add_disk(&mut self, name: &Name, spec: &Arc<DiskSpec>, format: bool) -> Outcome {
         sound(self.state, name, spec)?;
         if self.state.disks().count() >= DISKS_MAX {
-            return Err(invalid("name", format!("there are {DISKS_MAX} shared disks, the most there can be")));
+            return Err(invalid(
+                "name",
+                reworded!("there are {DISKS_MAX} shared disks, which is the limit", was "there are {DISKS_MAX} shared disks, the most there can be"),
+            ));
         }
         let is_image = matches!(spec.backing, Backing::Image { .. });
         if format && (is_image || spec.mode != DiskMode::OneWriter) {
@@ -251,7 +254,9 @@ fn is_within(path: &str, folder: &str) -> bool {
 
 /// Checks the shared disks that a container names.
 pub(super) fn uses(state: &State, spec: &ContainerSpec) -> Result<(), Rejected> {
-    let wrong = |problem: String| Err(invalid("disks", problem));
+    fn wrong(problem: impl Into<RefusalText>) -> Result<(), Rejected> {
+        Err(invalid("disks", problem))
+    }
     if spec.disks.len() > DISKS_JOINED_MAX {
         return wrong(format!("{} shared disks; at most {DISKS_JOINED_MAX} are allowed", spec.disks.len()));
     }
@@ -267,11 +272,15 @@ pub(super) fn uses(state: &State, spec: &ContainerSpec) -> Result<(), Rejected> 
         } else if !is_plain(path) {
             return wrong(format!("{path:?} is not an absolute path without . and .., such as /var/lib/postgresql"));
         } else if let Some(other) = spec.disks[..place].iter().find(overlaps) {
-            return wrong(format!("the paths of {} and {name} lie within each other", other.disk));
+            return wrong(
+                reworded!("the paths of {} and {name} overlap", was "the paths of {} and {name} lie within each other", other.disk),
+            );
         } else if !(1..=100).contains(rank) {
             return wrong(format!("rank {rank} is not between 1 and 100"));
         } else if others().count() >= DISK_MEMBERS_MAX {
-            return wrong(format!("{name} has {DISK_MEMBERS_MAX} members, the most there can be"));
+            return wrong(
+                reworded!("{name} has {DISK_MEMBERS_MAX} members, which is the limit", was "{name} has {DISK_MEMBERS_MAX} members, the most there can be"),
+            );
         } else if let Some(other) =
             others().find(|it| !disk.spec.together && spec.group.is_some() && group(&it.spec) == group(spec))
         {
@@ -286,14 +295,16 @@ pub(super) fn uses(state: &State, spec: &ContainerSpec) -> Result<(), Rejected> 
             } else if command.iter().map(|word| word.len() + 1).sum::<usize>() > TEXT_MAX {
                 return wrong(format!("up or down of {name} is longer than 4 KiB; put it into a script"));
             }
-            valid::program(command, &BTreeMap::new(), "").or_else(|_| wrong("a command holds a zero byte".into()))?;
+            valid::program(command, &BTreeMap::new(), "").or_else(|_| wrong("a command holds a zero byte"))?;
         }
         if disk.spec.mode != DiskMode::PassThrough {
             if let Some(folder) = TAKEN.iter().find(|folder| is_within(path, folder) || is_within(folder, path)) {
                 return wrong(format!("{name} cannot be mounted at {path}: the container needs its {folder}"));
             }
         } else if spec.has_own_users() {
-            return wrong(format!("{name} is passed through, which needs --privileges program without own users"));
+            return wrong(
+                reworded!("{name} is passed through, which needs --privileges program without --user-namespace", was "{name} is passed through, which needs --privileges program without own users"),
+            );
         } else if !path.starts_with("/dev/") || !up.is_empty() || !down.is_empty() {
             return wrong(format!("{name} is passed through; give a path such as /dev/sdb, and no up or down"));
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::node_history::Failed;
 use super::{Done, Outcome, Step, valid, wrong_state};
-use crate::command::HealthChange;
+use crate::command::{HealthChange, reworded};
 use crate::event::Event;
 use crate::model::container::{
     Assignment, Class, Container, Desired, Exit, Order, Placement, RestartCondition, Unplaced,
@@ -20,6 +20,7 @@ use crate::model::failures::{
 use crate::model::health::HealthPolicy;
 use crate::model::ids::{ContainerId, NodeId};
 use crate::model::names::Names;
+use crate::model::reason::{Reason, StoredReason};
 use crate::model::time::WallTime;
 use crate::query::failures::{failovers_used, has_failed_on, is_free, unused_failover};
 use crate::query::groups::is_optional;
@@ -53,9 +54,9 @@ impl Step<'_> {
             RestartCondition::OnFailure => !exit.is_success(),
             RestartCondition::Never => false,
         };
-        let end = format!("ended on {}: {exit}", self.state.node_name(on));
+        let end = Reason::Ended { node: self.state.node_name(on), exit };
         if !wanted {
-            return self.hold(container, format!("{end}; its policy asks for no restart").into(), Retry::Never);
+            return self.hold(container, Reason::NoRestartWanted { cause: end.into() }, Retry::Never);
         }
         self.failed(container, on, end, Unplaced::Ended { on, exit });
     }
@@ -63,7 +64,7 @@ impl Step<'_> {
     /// Its node stopped it because its probes failed. The restart condition does not apply, because the probes were set
     /// on purpose.
     pub(super) fn unhealthy(&mut self, container: Container, on: NodeId, reason: &Arc<str>) {
-        let what = format!("unhealthy on {}: {reason}", self.state.node_name(on));
+        let what = Reason::Unhealthy { node: self.state.node_name(on), fault: Arc::clone(reason) };
         self.failed(container, on, what, Unplaced::Unhealthy { on, reason: Arc::clone(reason) });
     }
 
@@ -88,19 +89,19 @@ impl Step<'_> {
     }
 
     /// Counts one failure. `what` describes it for operators, and `reason` is why it waits for a restart.
-    fn failed(&mut self, mut container: Container, on: NodeId, what: String, reason: Unplaced) {
+    fn failed(&mut self, mut container: Container, on: NodeId, what: Reason, reason: Unplaced) {
         if container.failure_history().hold.is_some() {
             return self.unplace(container, reason);
         }
         if container.failure_history().on_trial {
-            return self.hold(container, format!("{what}, when it was tried again").into(), Retry::Later);
+            return self.hold(container, Reason::FailedOnTrial { cause: what.into() }, Retry::Later);
         }
         let (allowed, now) = (self.state.settings().budgets.restarts(&container.spec), self.state.clock());
         let recent = container.restarts.iter().copied().filter(|at| at.is_within(allowed.period, now));
         let recent: Vec<WallTime> = recent.chain([now]).collect();
         let (restart, of) = (recent.len() as u32, allowed.max.unwrap_or(u32::MAX));
         if restart > of {
-            let spent = format!("{what}; {of} restarts in {} are spent", allowed.period.stored());
+            let spent = Reason::RestartsSpent { cause: what.into(), restarts: of, period: allowed.period };
             return self.give_up(container, on, spent);
         }
         container.restarts = recent.into();
@@ -115,21 +116,21 @@ impl Step<'_> {
     }
 
     /// `on` cannot keep it running. It moves to another node, if there is one and the budget for failovers allows it.
-    fn give_up(&mut self, container: Container, on: NodeId, spent: String) {
+    fn give_up(&mut self, container: Container, on: NodeId, spent: Reason) {
         if !container.fails_over() {
-            let why = format!("{spent}; its class or priority lets no failure start it elsewhere");
+            let why = Reason::NoFailoverWanted { cause: spent.into() };
             // A container of class `none` is bound to its node, and a later attempt might place it elsewhere.
             let retry = if container.spec.class == Class::None { Retry::Never } else { Retry::Later };
-            return self.hold(container, why.into(), retry);
+            return self.hold(container, why, retry);
         }
         let trigger = Trigger::GivenUp { on };
-        let seeking = Unplaced::GivenUp { on, reason: "".into() };
+        let seeking = Unplaced::GivenUp { on, reason: StoredReason::default() };
         let request =
             Container { placement: Placement::Unplaced { reason: seeking, since: self.index }, ..container.clone() };
         let group = self.state.shared_group_of(&container);
         if let Some(group) = group.filter(|_| is_optional(&container)) {
-            let why = format!("{spent}; it is optional, so its group {} stays", group.name);
-            return self.hold(container, why.into(), Retry::Later);
+            let why = Reason::GroupStays { cause: spent.into(), group: group.name.clone() };
+            return self.hold(container, why, Retry::Later);
         }
         let together = group.and_then(|group| self.decide_for_group(group, trigger.clone(), |node| node != on));
         let alone = || placement::decide(self.state, &request, trigger, Some(on), &BTreeSet::new());
@@ -137,17 +138,17 @@ impl Step<'_> {
         let (allowed, used) = failovers_used(self.state, &container);
         let max = allowed.max.unwrap_or((used + decision.feasible).clamp(1, FAILOVERS_USUAL));
         if used >= max && !is_free(&container, on) {
-            let why = format!("{spent}; so are {max} failovers in {}", allowed.period.stored());
-            return self.hold(container, why.into(), Retry::Later);
+            let why = Reason::FailoversSpent { cause: spent.into(), failovers: max, period: allowed.period };
+            return self.hold(container, why, Retry::Later);
         }
         if let Some(nowhere) = Unplaceable::of(&decision) {
-            let why = format!("{spent}; no other node may take it: {}", nowhere.stored_summary());
-            return self.hold(container, why.into(), Retry::Later);
+            let why = Reason::NoOtherNode { cause: spent.into(), rejections: nowhere.rejections };
+            return self.hold(container, why, Retry::Later);
         }
         self.spend_failover(container, on, spent);
     }
 
-    fn spend_failover(&mut self, container: Container, on: NodeId, spent: String) {
+    fn spend_failover(&mut self, container: Container, on: NodeId, spent: Reason) {
         let (period, now) = (failovers_used(self.state, &container).0.period, self.state.clock());
         let made = container.failure_history().failovers.iter().filter(|made| made.at.is_within(period, now));
         let mut made: Vec<Failover> = made.copied().collect();
@@ -157,14 +158,14 @@ impl Step<'_> {
             failure_history.failures = 0;
         });
         container.restarts = Arc::default();
-        let (id, name, reason): (_, _, Arc<str>) = (container.id, container.spec.name.clone(), spent.into());
-        self.events.push(Event::ContainerGivenUp { container: id, name, on, reason: Arc::clone(&reason) });
-        let container = self.with_node_failure(container, on, &reason, Failed::ToKeepRunning);
+        let container = self.with_node_failure(container, on, &spent, Failed::ToKeepRunning);
+        let (id, name, reason) = (container.id, container.spec.name.clone(), self.state.storable(&spent));
+        self.events.push(Event::ContainerGivenUp { container: id, name, on, reason: spent.into() });
         self.unplace(container, Unplaced::GivenUp { on, reason });
     }
 
     /// Holds it, until an operator or the next attempt starts it.
-    pub(super) fn hold(&mut self, container: Container, reason: Arc<str>, retry: Retry) {
+    pub(super) fn hold(&mut self, container: Container, reason: Reason, retry: Retry) {
         let again = retry == Retry::Later && container.spec.priority > 0 && container.failure_history().hold.is_none();
         let not_before = if again { self.state.clock().after(HELD_RETRY) } else { WallTime(0) };
         let container = container.with_failure_history(|failure_history| {
@@ -174,8 +175,9 @@ impl Step<'_> {
         // No node has done better, so the nodes are not the cause.
         let container = container.with_node_history(|history| history.failures.clear());
         let (id, name) = (container.id, container.spec.name.clone());
-        self.events.push(Event::ContainerHeld { container: id, name, reason: Arc::clone(&reason) });
-        self.unplace(container, Unplaced::Held { reason });
+        let stored = self.state.storable(&reason);
+        self.events.push(Event::ContainerHeld { container: id, name, reason: reason.into() });
+        self.unplace(container, Unplaced::Held { reason: stored });
     }
 
     /// Gives a held container the failover that it has left.
@@ -183,7 +185,7 @@ impl Step<'_> {
         let container = self.container(id)?;
         let Some(on) = unused_failover(self.state, &container) else { return self.forget_start_failures(id) };
         let container = container.with_failure_history(|failure_history| failure_history.not_before = WallTime(0));
-        self.spend_failover(container, on, "it was held until another node could take it".to_owned());
+        self.spend_failover(container, on, Reason::HeldForAnotherNode);
         Ok(Done::Container(id))
     }
 
@@ -263,13 +265,17 @@ impl Step<'_> {
         valid::reason(reason)?;
         if container.desired != Desired::Running {
             let (name, desired) = (&container.spec.name, container.desired);
-            return Err(wrong_state(format!("{name} is wanted {desired}: nothing starts it anyway")));
+            return Err(wrong_state(
+                reworded!("{name} is {desired}, so nothing starts it; a hold has no effect", was "{name} is wanted {desired}: nothing starts it anyway"),
+            ));
         }
         let (name, hold) = (container.spec.name.clone(), Arc::clone(reason));
         let container = container.with_failure_history(|failure_history| failure_history.hold = Some(hold));
         self.events.push(Event::ContainerOnHold { container: id, name, reason: Arc::clone(reason) });
         match &container.placement {
-            Placement::Unplaced { .. } => self.hold(container, Arc::clone(reason), Retry::Never),
+            Placement::Unplaced { .. } => {
+                self.hold(container, Reason::Operator { text: Arc::clone(reason) }, Retry::Never)
+            }
             Placement::Assigned(_) => self.put(container),
         }
         Ok(Done::Container(id))
@@ -339,13 +345,11 @@ impl Step<'_> {
     }
 
     /// Returns why `container` is not started on yet another node: the nodes where it was started were lost.
-    pub(super) fn carrier(&self, container: &Container) -> Option<Arc<str>> {
+    pub(super) fn carrier(&self, container: &Container) -> Option<Reason> {
         let lost = &container.failure_history().lost_nodes;
         if lost.len() < CARRIER_NODES || !self.state.settings().carrier_guard {
             return None;
         }
-        let lost: Vec<String> = lost.iter().map(|node| self.state.node_name(*node)).collect();
-        let why = format!("{} were lost soon after it, and nothing else, was started there", lost.join(" and "));
-        Some(why.into())
+        Some(Reason::NodesLostWithIt { nodes: lost.iter().map(|node| self.state.node_name(*node)).collect() })
     }
 }

@@ -7,15 +7,15 @@ use planted::planted;
 
 use super::failures::Retry;
 use super::{Done, Outcome, Rejected, Step, valid, wrong_state};
-
+use crate::command::{RefusalText, reworded};
 use crate::event::Event;
 use crate::model::container::{Container, OnQuorumLoss, Order, Placement};
 use crate::model::fence::{FenceCause, Proof, Receipt, ReceiptScope};
 use crate::model::ids::{Incarnation, NodeId};
+use crate::model::names::Names;
 use crate::model::node::{Health, Node};
 use crate::model::planned_work::RETURN_AWAITED;
-
-use crate::model::names::Names;
+use crate::model::reason::Reason;
 use crate::state::{Brake, Claim};
 
 /// With fewer voters the end of a lease must not be used: the loss of one member stops every lease *(b12)*.
@@ -35,7 +35,11 @@ impl Step<'_> {
             FenceCause::Silence => self.time_may_fence()?,
             FenceCause::Operator { reason } | FenceCause::OutsideFact { evidence: reason } => valid::reason(reason)?,
             FenceCause::RebootSeen { .. } | FenceCause::StopOverdue => {}
-            FenceCause::Recovered { .. } => return Err(wrong_state("only a recovery begins this".to_owned())),
+            FenceCause::Recovered { .. } => {
+                return Err(wrong_state(
+                    reworded!("only a recovery can begin this", was "only a recovery begins this"),
+                ));
+            }
         }
         node.health = Health::Fencing { incarnation, boot, begun: self.index, cause: cause.clone() };
         let name = node.name.clone();
@@ -84,7 +88,9 @@ impl Step<'_> {
         let membership = self.state.membership();
         let few = |voters: usize| voters < VOTERS_FOR_TIME && !planted!("small-cluster-fences");
         if few(membership.voters.len()) || (membership.is_joint() && few(membership.outgoing.len())) {
-            return Err(wrong_state(format!("with fewer than {VOTERS_FOR_TIME} voters time alone fences nobody")));
+            return Err(wrong_state(
+                reworded!("with fewer than {VOTERS_FOR_TIME} voters, silence alone fences no node", was "with fewer than {VOTERS_FOR_TIME} voters time alone fences nobody"),
+            ));
         }
         Ok(())
     }
@@ -99,19 +105,21 @@ impl Step<'_> {
         if incarnation != current || node.health == Health::Joined {
             return self.record_old_incarnation(&node, incarnation, proof);
         }
-        let not_proof = |problem: &str| Rejected::NotProof { node: id, problem: problem.into() };
+        let not_proof = |problem: RefusalText| Rejected::NotProof { node: id, problem };
         match &node.health {
             Health::Joined => unreachable!("answered above"),
             Health::Up { .. } if proof.needs_open_fencing() => {
-                return Err(not_proof("this proof needs an open fencing; begin that first"));
+                return Err(not_proof("this proof needs an open fencing; begin that first".into()));
             }
             Health::Up { .. } | Health::Fencing { .. } => {
                 if !node.is_ended_by(proof) && node.may_serve_elsewhere() {
-                    let problem = "it may serve an earlier generation; let it cross over, or confirm that it is down";
+                    let problem = reworded!("it may still serve an earlier generation; run `quorate-agent cross-over` on it, or confirm that it is down", was "it may serve an earlier generation; let it cross over, or confirm that it is down");
                     return Err(not_proof(problem));
                 }
                 if !node.is_ended_by(proof) {
-                    return Err(not_proof("in class F0 the end of a lease proves nothing; confirm that it is off"));
+                    return Err(not_proof(
+                        reworded!("in fencing class F0 the end of a lease proves nothing; confirm that the machine is off", was "in class F0 the end of a lease proves nothing; confirm that it is off"),
+                    ));
                 }
             }
             // A stronger proof, for what the first one did not cover.
@@ -233,11 +241,11 @@ impl Step<'_> {
         {
             return self.not_resumed(container, from, &"it is fenced".into());
         }
-        self.memory_lost(&container, "its node was fenced during the move".into());
+        self.memory_lost(&container, Reason::FencedDuringMove);
         match self.carrier(&container) {
             Some(reason) if container.job.is_some() => self.job_failed(container, reason),
             Some(reason) => self.hold(container, reason, Retry::Never),
-            None if container.is_in_rescue() => self.job_failed(container, "its node was lost".into()),
+            None if container.is_in_rescue() => self.job_failed(container, Reason::NodeLost),
             // It has waited for proof about an earlier incarnation.
             None if self.state.node(from).is_some_and(|node| node.up().is_some() && self.takes_back(node)) => {
                 self.await_return(container, from);
@@ -261,10 +269,10 @@ impl Step<'_> {
         if let Some(Order::Prepare { target, target_incarnation, .. }) = order
             && *target_incarnation == lost
         {
-            let target = self.state.node_name(*target);
+            let node = self.state.node_name(*target);
             let reason = match proof {
-                Proof::Empty => format!("{target} registered anew before it was ready, {lost} is over"),
-                proof => format!("{target} {lost} is fenced: {proof}"),
+                Proof::Empty => Reason::TargetRegistered { node, incarnation: lost },
+                proof => Reason::TargetFenced { node, incarnation: lost, proof: proof.clone() },
             };
             self.back_to_run(container, reason.into());
         }

@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use planted::planted;
 
-use super::containers::doing;
+use super::containers::busy;
 use super::{Rejected, Step, invalid, wrong_state};
+use crate::command::{RefusalText, reworded};
 use crate::event::{Event, PlannedEvent};
 use crate::model::container::{AfterStop, AntiAffinity, Container, ContainerSpec, Desired, Order, Placement};
 use crate::model::decision::Trigger;
 use crate::model::failback::Failback;
 use crate::model::group::{FailedFailback, GROUP_MEMBERS_MAX, Group, GroupSpec};
 use crate::model::ids::{ContainerId, Name, NodeId};
-use crate::query::groups::{is_optional, needs, runs_on};
-
 use crate::model::names::Names;
+use crate::query::groups::{is_optional, needs, runs_on};
 
 impl Step<'_> {
     /// Checks that the container of this spec may join, stay in, or leave its group.
@@ -25,8 +25,8 @@ impl Step<'_> {
         if let Some((there, held)) = changes.and_then(|there| Some((there, there.assignment()?)))
             && (held.order != Order::Run || there.desired != Desired::Running)
         {
-            let doing = if held.order == Order::Run { "being stopped" } else { doing(&held.order) };
-            return Err(wrong_state(format!("{} is {doing}; try again afterwards", spec.name)));
+            let stop = Order::Stop { then: AfterStop::Rest };
+            return Err(busy(&spec.name, if held.order == Order::Run { &stop } else { &held.order }));
         }
         let Some(member) = &spec.group else { return Ok(()) };
         let group = self.group(&member.group)?;
@@ -54,12 +54,12 @@ impl Step<'_> {
     }
 
     /// Errs with the reason why `members` could never run as one group.
-    pub(super) fn fit_together(&self, group: &GroupSpec, members: &[&ContainerSpec]) -> Result<(), String> {
+    pub(super) fn fit_together(&self, group: &GroupSpec, members: &[&ContainerSpec]) -> Result<(), RefusalText> {
         if members.len() > GROUP_MEMBERS_MAX {
-            return Err(format!("a group has at most {GROUP_MEMBERS_MAX} members"));
+            return Err(format!("a group has at most {GROUP_MEMBERS_MAX} members").into());
         }
         if members.len() > 1 && group.failback != Failback::Prevent && !group.failback_by_restart {
-            return Err("a group of several moves by restart, so its failback needs `--failback-by-restart`".to_owned());
+            return Err("a group of several moves by restart, so its failback needs `--failback-by-restart`".into());
         }
         let pairs =
             members.iter().enumerate().flat_map(|(at, one)| members[..at].iter().map(move |other| (one, other)));
@@ -76,8 +76,7 @@ impl Step<'_> {
         let limits = owners.filter(|owners| !owners.is_empty()).map(|owners| owners.to_vec()).chain(homes);
         match limits.reduce(|one, other| one.into_iter().filter(|node| other.contains(node)).collect()) {
             Some(common) if common.is_empty() => {
-                Err("no node is allowed by the possible owners and local storages of the group and all members"
-                    .to_owned())
+                Err("no node is allowed by the possible owners and local storages of the group and all members".into())
             }
             _ => Ok(()),
         }
@@ -171,19 +170,22 @@ impl Step<'_> {
 }
 
 /// Returns why two containers cannot be members of one group.
-fn conflict(one: &ContainerSpec, other: &ContainerSpec) -> Option<String> {
+fn conflict(one: &ContainerSpec, other: &ContainerSpec) -> Option<RefusalText> {
     let both = format!("{} and {}", one.name, other.name);
     let keeps_apart = |own: &&AntiAffinity| {
         other.apart.iter().any(|theirs| theirs.group == own.group && (theirs.strictly || own.strictly))
     };
     if let Some(apart) = one.apart.iter().find(keeps_apart) {
-        return Some(format!("{both} are kept strictly apart by {}, so they cannot share a node", apart.group));
+        return Some(
+            reworded!("{both} are in the strict anti-affinity group {}, so they cannot share a node", was "{both} are kept strictly apart by {}, so they cannot share a node", apart.group),
+        );
     }
     if let Some(port) = one.ports.iter().find(|own| other.ports.iter().any(|theirs| theirs.from == own.from)) {
-        return Some(format!("{both} both publish port {}, so they cannot share a node", port.from));
+        return Some(format!("{both} both publish port {}, so they cannot share a node", port.from).into());
     }
-    (one.on_quorum_loss != other.on_quorum_loss)
-        .then(|| format!("{both} differ in on_quorum_loss; the one that waits for proof would hold up the other"))
+    (one.on_quorum_loss != other.on_quorum_loss).then(|| {
+        format!("{both} differ in on_quorum_loss; the one that waits for proof would hold up the other").into()
+    })
 }
 
 /// Returns the chain of conditions that leads from `from` to `to`. `seen` holds the members that lead nowhere.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, valid, wrong_state};
-use crate::command::GroupCommand;
+use crate::command::{GroupCommand, RefusalText, reworded};
 use crate::event::{Event, PlannedEvent};
 use crate::model::container::{Container, Desired, Order};
 use crate::model::decision::{Decision, Trigger};
@@ -13,6 +13,7 @@ use crate::model::group::{GROUPS_MAX, Group, GroupSpec};
 use crate::model::ids::{ContainerId, Epoch, Name, NodeId};
 use crate::model::names::Names;
 use crate::model::planned_work::WORK_MAX;
+use crate::model::reason::Words as _;
 use crate::query::groups::{Members, is_optional};
 use crate::query::placement::{NodeLoad, Piece, Unplaceable};
 
@@ -49,7 +50,10 @@ impl Step<'_> {
     fn apply_group(&mut self, name: &Name, spec: &Arc<GroupSpec>) -> Outcome {
         if self.has_new_rules() && self.state.group(name).is_none() && self.state.persistent.groups.len() >= GROUPS_MAX
         {
-            return Err(invalid("name", format!("there are {GROUPS_MAX} groups, the most there can be")));
+            return Err(invalid(
+                "name",
+                reworded!("there are {GROUPS_MAX} groups, which is the limit", was "there are {GROUPS_MAX} groups, the most there can be"),
+            ));
         }
         valid::failover(spec.failover)?;
         if spec.failback_after.is_some_and(|after| after > WORK_MAX) {
@@ -126,7 +130,8 @@ impl Step<'_> {
         if let Some(nowhere) = Unplaceable::of(&decision) {
             let whom =
                 target.map_or("no other node can".to_owned(), |it| format!("{} cannot", self.state.node_name(it)));
-            return Err(wrong_state(format!("{whom} take all of group {name}: {}", nowhere.stored_summary())));
+            let words = |wording| format!("{whom} take all of group {name}: {}", nowhere.rejections.words(wording));
+            return Err(wrong_state(RefusalText::worded(words)));
         }
         self.put_placed(&group, decision);
         Ok(Done::Nothing)
@@ -156,10 +161,9 @@ impl Step<'_> {
             let members = Members::of(self.state, &group, self.state.clock());
             let required = Piece::of(self.state, members.wanted.iter().copied().filter(|it| !is_optional(it)));
             if let Some(Err(rejection)) = required.map(|piece| piece.verdict(&place)) {
-                return Err(wrong_state(format!(
-                    "group {name} cannot run on {}: {rejection}",
-                    self.state.node_name(node)
-                )));
+                let node = self.state.node_name(node);
+                let words = |wording| format!("group {name} cannot run on {node}: {}", rejection.words(wording));
+                return Err(wrong_state(RefusalText::worded(words)));
             }
         }
         self.put_placed(&group, decision.clone());

@@ -8,12 +8,13 @@ use planted::planted;
 
 use super::live::{HandoverMethod, change_live};
 use super::{Done, Outcome, Rejected, Step, valid, wrong_state};
-use crate::command::TARGET_WAS_LATE;
+use crate::command::reworded;
 use crate::event::Event;
 use crate::model::container::{Assignment, Container, Order, Placement, Unplaced};
 use crate::model::decision::{Decision, Trigger};
 use crate::model::ids::{ContainerId, Epoch, Incarnation, NodeId};
 use crate::model::names::Names;
+use crate::model::reason::{Reason, StoredReason};
 use crate::query::placement;
 
 impl Step<'_> {
@@ -35,7 +36,7 @@ impl Step<'_> {
         let incarnation = self.current_incarnation(target)?;
         self.check_target(&container, target, incarnation, decision)?;
         let handover_method = self.handover_method(&container, target, &decision.trigger, None)?;
-        self.memory_lost(&container, "its node has lost the storage before it was resumed".into());
+        self.memory_lost(&container, Reason::StorageLostBeforeResume);
         self.prepare(container, target, incarnation, decision.clone(), handover_method);
         Ok(Done::Container(id))
     }
@@ -74,7 +75,9 @@ impl Step<'_> {
     pub(super) fn begin_handoff(&mut self, id: ContainerId, epoch: Epoch) -> Outcome {
         let (mut container, mut assignment) = self.assigned(id, epoch)?;
         let Order::Prepare { target, target_incarnation, ready: true, .. } = assignment.order else {
-            return Err(wrong_state(format!("the target of {} is not ready", container.spec.name)));
+            return Err(wrong_state(
+                reworded!("the target node of {} is not ready", was "the target of {} is not ready", container.spec.name),
+            ));
         };
         let current = self.current_incarnation(target)?;
         if current != target_incarnation {
@@ -93,21 +96,22 @@ impl Step<'_> {
         Ok(Done::Container(id))
     }
 
-    pub(super) fn abort_handover(&mut self, id: ContainerId, epoch: Epoch, reason: &Arc<str>) -> Outcome {
-        valid::reason(reason)?;
+    pub(super) fn abort_handover(&mut self, id: ContainerId, epoch: Epoch, stored: &StoredReason) -> Outcome {
+        valid::stored_reason(stored)?;
+        let reason = stored.cause();
         let (mut container, assignment) = self.assigned(id, epoch)?;
         match assignment.order {
             // Counted, or a drain would try a target that never gets ready for ever.
             Order::Prepare { .. } if assignment.leaving().is_some() => {
-                let failed_migration = self.failed_migration(&container, reason, false);
+                let failed_migration = self.failed_migration(&container, &reason, false);
                 change_live(&mut container, |live| live.failed_migration = Some(failed_migration));
-                self.back_to_run(container, Arc::clone(reason));
+                self.back_to_run(container, reason);
             }
-            Order::Prepare { target, .. } if self.has_new_rules() && **reason == *TARGET_WAS_LATE => {
-                self.back_to_run(self.penalised(container, target, reason), Arc::clone(reason));
+            Order::Prepare { target, .. } if self.has_new_rules() && stored.is(&Reason::TargetWasLate) => {
+                self.back_to_run(self.penalised(container, target, &reason), reason);
             }
-            Order::Prepare { .. } => self.back_to_run(container, Arc::clone(reason)),
-            Order::Handoff { .. } if planted!("handoff-goes-back") => self.back_to_run(container, Arc::clone(reason)),
+            Order::Prepare { .. } => self.back_to_run(container, reason),
+            Order::Handoff { .. } if planted!("handoff-goes-back") => self.back_to_run(container, reason),
             Order::Handoff { .. } | Order::Blocked { .. } => {
                 let problem = format!("{} is past its handoff; it can only go forward", container.spec.name);
                 return Err(wrong_state(problem));
@@ -118,7 +122,7 @@ impl Step<'_> {
     }
 
     /// Returns it from `Prepare` to the source, under the same epoch.
-    pub(super) fn back_to_run(&mut self, mut container: Container, reason: Arc<str>) {
+    pub(super) fn back_to_run(&mut self, mut container: Container, reason: Arc<Reason>) {
         let Placement::Assigned(assignment) = &mut container.placement else { return };
         assignment.order = Order::Run;
         let (epoch, name) = (assignment.epoch, container.spec.name.clone());
@@ -131,7 +135,7 @@ impl Step<'_> {
         let Order::Handoff { target, .. } = assignment.order else {
             return Err(wrong_state(format!("{} is not past its handoff", container.spec.name)));
         };
-        self.memory_lost(&container, "its node has not finished the live migration in time".into());
+        self.memory_lost(&container, Reason::MigrationWasLate);
         assignment.order = Order::Blocked { target, since: self.index };
         let (on, name) = (assignment.node, container.spec.name.clone());
         container.placement = Placement::Assigned(assignment);
@@ -145,7 +149,7 @@ impl Step<'_> {
     pub(super) fn hand_over(&mut self, container: Container, from: NodeId, target: NodeId, prepared: Incarnation) {
         if let Some(why) = self.cannot_take(&container, target, prepared) {
             let (name, epoch) = (container.spec.name.clone(), container.epoch);
-            let reason = format!("{why}; another node is chosen").into();
+            let reason = Reason::AnotherNodeIsChosen { cause: why.into() }.into();
             self.events.push(Event::HandoverAborted { container: container.id, name, epoch, reason });
             return self.unplace(container, Unplaced::Moving { from });
         }
@@ -159,12 +163,12 @@ impl Step<'_> {
     }
 
     /// Returns why the target of a handover can no longer take the container.
-    pub(super) fn cannot_take(&self, container: &Container, target: NodeId, prepared: Incarnation) -> Option<String> {
-        let called = self.state.node_name(target);
+    pub(super) fn cannot_take(&self, container: &Container, target: NodeId, prepared: Incarnation) -> Option<Reason> {
+        let node = self.state.node_name(target);
         let current = self.state.node(target).and_then(|node| node.up());
         match placement::feasible(self.state, container, target) {
-            _ if current != Some(prepared) => Some(format!("{called} is no longer up as {prepared}")),
-            Err(rejection) => Some(format!("{called}: {rejection}")),
+            _ if current != Some(prepared) => Some(Reason::TargetNotUp { node, incarnation: prepared }),
+            Err(rejection) => Some(Reason::TargetRejected { node, rejection }),
             Ok(_) => None,
         }
     }
@@ -180,7 +184,7 @@ impl Step<'_> {
             _ if epoch != container.epoch => {
                 Err(Rejected::StaleEpoch { container: id, given: epoch, current: container.epoch })
             }
-            _ => Err(wrong_state(format!("{} is assigned to nobody", container.spec.name))),
+            _ => Err(wrong_state(reworded!("{} has no node", was "{} is assigned to nobody", container.spec.name))),
         }
     }
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, wrong_state};
+use crate::command::reworded;
 use crate::event::Event;
 use crate::level::WAYS_BACK;
 use crate::model::container::{Container, ContainerSpec, Desired, End, Exit, Placement, StartFailure, Unplaced};
@@ -14,6 +15,7 @@ use crate::model::ids::{ContainerId, Epoch, Name, NodeId};
 use crate::model::job::{Job, SNAPSHOTS_MAX, Snapshot};
 use crate::model::names::Tell as _;
 use crate::model::network::Attachment;
+use crate::model::reason::Reason;
 use crate::query::placement;
 
 impl Step<'_> {
@@ -165,14 +167,18 @@ impl Step<'_> {
         self.not_copied(container)?;
         let name = &container.spec.name;
         if container.epoch == Epoch(0) {
-            return Err(wrong_state(format!("{name} was never started: it has no private area yet")));
+            return Err(wrong_state(
+                reworded!("{name} was never started: it has no volume yet", was "{name} was never started: it has no private area yet"),
+            ));
         }
         match container.rests() {
             true => Ok(()),
             false if container.desired == Desired::Stopped => {
                 Err(wrong_state(format!("{name} is still being stopped; try again when it has stopped")))
             }
-            false => Err(wrong_state(format!("{name} is wanted {}; stop it first", container.desired))),
+            false => Err(wrong_state(
+                reworded!("{name} is {}; stop it first", was "{name} is wanted {}; stop it first", container.desired),
+            )),
         }
     }
 
@@ -180,9 +186,10 @@ impl Step<'_> {
         let Some(job) = &container.job else { return Ok(()) };
         let (name, job) = (&container.spec.name, job.told(self.state));
         let verb = if container.is_unborn() { "delete" } else { "stop" };
-        Err(wrong_state(format!(
-            "{name}: {job} is under way; wait until it is done, or call it off: `quoratectl container {verb} {name}`"
-        )))
+        Err(wrong_state(
+            reworded!("{name}: {job} is under way; wait until it is done, or cancel it: `quoratectl container {verb} {name}`", was "{name}: {job} is under way; wait until it is done, or call it off: `quoratectl container {verb} {name}`"
+            ),
+        ))
     }
 
     fn not_copied(&self, container: &Container) -> Result<(), Rejected> {
@@ -195,9 +202,10 @@ impl Step<'_> {
 
     fn copied_for(&self, container: &Container, copy: &Container) -> Rejected {
         let (name, copy) = (&container.spec.name, &copy.spec.name);
-        wrong_state(format!(
-            "{name} is being copied for {copy}; wait until that is done, or call it off: `quoratectl container delete {copy}`"
-        ))
+        wrong_state(
+            reworded!("{name} is being copied for {copy}; wait until that is done, or cancel it: `quoratectl container delete {copy}`", was "{name} is being copied for {copy}; wait until that is done, or call it off: `quoratectl container delete {copy}`"
+            ),
+        )
     }
 
     /// Errs if a job in progress does not allow the desired state.
@@ -222,11 +230,11 @@ impl Step<'_> {
         if container.is_unborn() && container.desired != Desired::Deleted {
             return false;
         }
-        self.end_file_restores(container, "another order for the container has ended its rescue");
+        self.end_file_restores(container, &Reason::RescueEnded);
         container.drop_snapshot_of_job(0);
         let Some(job) = container.job.take() else { return false };
         let name = container.spec.name.clone();
-        self.events.push(Event::JobFailed { container: container.id, name, job, reason: "called off".into() });
+        self.events.push(Event::JobFailed { container: container.id, name, job, reason: Reason::JobCalledOff.into() });
         true
     }
 
@@ -242,22 +250,22 @@ impl Step<'_> {
             }
             End::Refused { reason } | End::Failed { reason } => {
                 container.drop_snapshot_of_job(1);
-                self.job_failed(container, Arc::clone(reason))
+                self.job_failed(container, Reason::Reported { text: Arc::clone(reason) })
             }
             End::Exited(_) | End::Unhealthy { .. } | End::HandedOver { .. } | End::NotResumed { .. } => {
-                self.job_failed(container, end.to_string().into())
+                self.job_failed(container, Reason::Closed { end: end.clone() })
             }
         }
     }
 
     /// `on` could not start the job. Another node should, if there is one.
     fn job_not_begun(&mut self, container: Container, on: NodeId, reason: &Arc<str>) {
-        let mut container = self.penalised(container, on, reason);
+        let mut container = self.penalised(container, on, &Reason::Reported { text: Arc::clone(reason) });
         container.placement = Placement::Unplaced { since: self.index, reason: Unplaced::Stopped };
         let decision = placement::decide(self.state, &container, Trigger::Job, Some(on), &BTreeSet::new());
         if decision.chosen.is_none() || container.start_failures.len() >= StartFailure::KEPT {
             container.drop_snapshot_of_job(container.start_failures.len() as u64);
-            return self.job_failed(container, Arc::clone(reason));
+            return self.job_failed(container, Reason::Reported { text: Arc::clone(reason) });
         }
         self.unplace(container, Unplaced::Stopped);
     }
@@ -299,15 +307,17 @@ impl Step<'_> {
     /// The node has not made the copy of a verification, as for lack of space. That says nothing about the backup.
     fn drill_refused(&mut self, mut copy: Container, reason: &Arc<str>) {
         let (id, name) = (copy.id, copy.spec.name.clone());
+        let reason = Arc::new(Reason::Reported { text: Arc::clone(reason) });
         if let Some(job) = copy.job.take() {
-            self.events.push(Event::JobFailed { container: id, name, job, reason: Arc::clone(reason) });
+            self.events.push(Event::JobFailed { container: id, name, job, reason: Arc::clone(&reason) });
         }
         self.unplace(copy, Unplaced::Stopped);
         self.drill_not_made(id, reason);
     }
 
     /// The job has failed for good. A container that was to begin with its result is removed.
-    pub(super) fn job_failed(&mut self, mut container: Container, reason: Arc<str>) {
+    pub(super) fn job_failed(&mut self, mut container: Container, reason: Reason) {
+        let reason = Arc::new(reason);
         let is_unborn = container.is_unborn();
         self.end_file_restores(&container, &reason);
         if let Some(job) = container.job.take() {
@@ -317,7 +327,7 @@ impl Step<'_> {
         if container.spec.backup.is_drill {
             let id = container.id;
             self.unplace(container, Unplaced::Stopped);
-            return self.drill_failed(id, &reason);
+            return self.drill_failed(id, reason);
         }
         if is_unborn {
             container.desired = Desired::Deleted;
@@ -334,10 +344,11 @@ fn fits(container: &Container, snapshot: &Snapshot) -> Result<(), Rejected> {
     }
     let over: Vec<&str> = snapshot.templates.iter().map(|name| name.as_str()).collect();
     let (name, its) = (&container.spec.name, &snapshot.name);
-    Err(wrong_state(format!(
-        "{name} has other templates by now than when snapshot {its} was taken: give it {} again first",
-        over.join(" with ")
-    )))
+    Err(wrong_state(
+        reworded!("{name} has other templates now than when snapshot {its} was taken; change it back to {} first", was "{name} has other templates by now than when snapshot {its} was taken: give it {} again first",
+            over.join(" with ")
+        ),
+    ))
 }
 
 fn known<'a>(container: &'a Container, snapshot: &Name) -> Result<&'a Snapshot, Rejected> {

@@ -31,7 +31,7 @@ impl Step<'_> {
             return;
         }
         let loss = |event: &Event| match event {
-            Event::MemoryLost { container, reason, .. } => Some((*container, Arc::clone(reason))),
+            Event::MemoryLost { container, reason, .. } => Some((*container, self.state.storable(reason))),
             _ => None,
         };
         for (id, reason) in self.events.iter().filter_map(loss).collect::<Vec<_>>() {

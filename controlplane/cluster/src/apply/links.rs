@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::containers::doing;
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, wrong_state};
+use crate::command::RefusalText;
 use crate::event::{Event, ExternalsEvent};
 use crate::level;
 use crate::model::container::{
@@ -105,7 +106,7 @@ impl Step<'_> {
         }
         for (place, hardware) in chosen.iter().enumerate() {
             let problem = match hardware.0 {
-                [0, 0, 0, 0, 0, 0] => "is no address of an interface",
+                [0, 0, 0, 0, 0, 0] => "is not an address of an interface",
                 [first, ..] if first & 1 == 1 => "is a multicast address; its first byte must be even",
                 [0xfe, ..] if !self.state.has_level(level::MOVING_IN) => {
                     "begins with fe, which needs all members upgraded"
@@ -238,7 +239,11 @@ impl Step<'_> {
             match &assignment.order {
                 Order::Run => assignment.order = Order::Stop { then: AfterStop::Restart },
                 Order::Stop { .. } => {}
-                order => return Err(wrong_state(format!("{name} is {}", doing(order)))),
+                order => {
+                    return Err(wrong_state(RefusalText::worded(|wording| {
+                        format!("{name} is {}", doing(order, wording))
+                    })));
+                }
             }
             let begun_as = ContainerSpec { networks: written_out(in_force), ..(**container.spec_in_force()).clone() };
             container.begun_as = Some(Arc::new(begun_as));

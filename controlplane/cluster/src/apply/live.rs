@@ -7,14 +7,16 @@ use std::sync::Arc;
 use planted::planted;
 
 use super::{Outcome, Rejected, Step, valid, wrong_state};
+use crate::command::RefusalText;
 use crate::event::{Event, PlannedEvent};
 use crate::level::REHEARSALS;
 use crate::model::container::{Assignment, Container, Order, Placement, Unplaced};
 use crate::model::decision::Trigger;
-use crate::model::ids::{ContainerId, Incarnation, NodeId, Revision};
+use crate::model::ids::{ContainerId, Incarnation, Name, NodeId, Revision};
 use crate::model::live::{FailedMigration, Live, LiveStage, MoveMethod, Moves, Receiver};
 use crate::model::names::Names as _;
 use crate::model::node::{Intent, Node};
+use crate::model::reason::{Reason, Wording, Words as _};
 use crate::model::time::Span;
 use crate::query::moves::{self, Method};
 use crate::query::placement;
@@ -27,7 +29,7 @@ pub(super) enum HandoverMethod {
     },
     Rehearsal,
     /// With the reason, if a user may have expected a live migration.
-    Restart(Option<Arc<str>>),
+    Restart(Option<Arc<Reason>>),
 }
 
 impl Step<'_> {
@@ -46,7 +48,7 @@ impl Step<'_> {
     ) -> Result<HandoverMethod, Rejected> {
         let name = &container.spec.name;
         let Some(held) = container.assignment() else {
-            let problem = || wrong_state(format!("{name} cannot move live: it does not run"));
+            let problem = || not_live(name, &Reason::NotRunning, "");
             let is_live = asked.is_some_and(|method| method != MoveMethod::Restart);
             return if is_live { Err(problem()) } else { Ok(HandoverMethod::Restart(None)) };
         };
@@ -70,9 +72,7 @@ impl Step<'_> {
         match method(self.state, container, Some(target)) {
             // After a failure the planner decides anew, by the options that its drain has then.
             Method::Live { pause } => Ok(HandoverMethod::Live { pause, or_restart: by_request && !insists }),
-            Method::Restart { reason } if insists => {
-                Err(wrong_state(format!("{name} cannot move live: {reason}; `--restart` moves it by restart")))
-            }
+            Method::Restart { reason } if insists => Err(not_live(name, &reason, "; `--restart` moves it by restart")),
             Method::Restart { reason } => {
                 let is_able = self.state.node_report(held.node).is_some_and(|kept| kept.report.live.works);
                 Ok(HandoverMethod::Restart(Some(reason).filter(|_| is_able && self.state.settings().prefer_live)))
@@ -83,7 +83,7 @@ impl Step<'_> {
     fn rehearsal(&self, container: &Container, source: NodeId, target: NodeId) -> Result<HandoverMethod, Rejected> {
         let name = &container.spec.name;
         if let Method::Restart { reason } = moves::method_on_request(self.state, container, Some(target)) {
-            return Err(wrong_state(format!("{name} cannot move live: {reason}")));
+            return Err(not_live(name, &reason, ""));
         }
         // An older agent would really move it.
         if self.state.node_report(source).is_none_or(|kept| kept.report.feature_level < REHEARSALS) {
@@ -143,7 +143,8 @@ impl Step<'_> {
         if *current != attempt && !planted!("failure-of-an-old-attempt-believed") {
             return;
         }
-        let (restarts, reason) = (refused && *or_restart, valid::tidied(reason));
+        let (restarts, fault) = (refused && *or_restart, valid::tidied(reason));
+        let reason = Arc::new(Reason::Reported { text: Arc::clone(&fault) });
         let failed_migration = self.failed_migration(&container, &reason, refused);
         change_live(&mut container, |live| {
             (live.stage, live.failed_migration) = (LiveStage::Idle, Some(failed_migration))
@@ -153,7 +154,7 @@ impl Step<'_> {
             self.events.push(Event::MovesByRestart { container: id, name, epoch, reason });
             return self.put(container);
         }
-        self.back_to_run(container, format!("the live migration failed, and it runs on: {reason}").into());
+        self.back_to_run(container, Reason::MigrationFailed { fault }.into());
     }
 
     /// The target has had the memory, and the container runs on its source. Earlier failures no longer count.
@@ -170,13 +171,13 @@ impl Step<'_> {
     }
 
     /// Returns the record of one more failure.
-    pub(super) fn failed_migration(&self, container: &Container, reason: &Arc<str>, refused: bool) -> FailedMigration {
+    pub(super) fn failed_migration(&self, container: &Container, reason: &Reason, refused: bool) -> FailedMigration {
         let at = self.state.clock();
         let before = container.assignment().and_then(|held| held.live.as_ref()?.failed_migration.as_ref());
         let count = before.filter(|before| before.counts(at)).map_or(0, |before| before.count).saturating_add(1);
         FailedMigration {
             at,
-            reason: Arc::clone(reason),
+            reason: self.state.storable(reason),
             count: if refused { count.max(FailedMigration::TRIES) } else { count },
         }
     }
@@ -187,8 +188,8 @@ impl Step<'_> {
         let Order::Handoff { target, target_incarnation, .. } = held.order else { return };
         let (id, source) = (container.id, (held.node, held.incarnation));
         if let Some(why) = self.cannot_take(&container, target, target_incarnation) {
-            if !self.go_back(container.clone(), attempt, source, &why.as_str().into()) {
-                self.memory_lost(&container, why.into());
+            if !self.go_back(container.clone(), attempt, source, &why) {
+                self.memory_lost(&container, why);
                 self.unplace(container, Unplaced::Moving { from: held.node });
             }
             return;
@@ -200,8 +201,7 @@ impl Step<'_> {
 
     /// The epoch that was to resume the memory is closed, and nothing has run. The source may try once.
     pub(super) fn not_resumed(&mut self, container: Container, on: NodeId, reason: &Arc<str>) {
-        let reason = format!("{} could not resume it: {}", self.state.node_name(on), valid::tidied(reason));
-        let reason: Arc<str> = reason.into();
+        let reason = Reason::NotResumed { node: self.state.node_name(on), fault: valid::tidied(reason) };
         if let Some(LiveStage::Arriving { attempt, way_back: Some(source) }) =
             container.assignment().map(Assignment::stage)
             && self.go_back(container.clone(), *attempt, *source, &reason)
@@ -218,7 +218,7 @@ impl Step<'_> {
         mut container: Container,
         attempt: Revision,
         (source, incarnation): (NodeId, Incarnation),
-        reason: &Arc<str>,
+        reason: &Reason,
     ) -> bool {
         let Some(node) = self.state.node(source).filter(|node| node.up() == Some(incarnation)) else { return false };
         // A drain must not cost the container its memory. Every other rule counts.
@@ -232,7 +232,7 @@ impl Step<'_> {
         }
         let failed_migration = Some(self.failed_migration(&container, reason, false));
         let (id, name, epoch) = (container.id, container.spec.name.clone(), container.epoch);
-        let reason = format!("{reason}; it goes back to {} with its memory", self.state.node_name(source)).into();
+        let reason = Reason::GoesBack { cause: reason.clone().into(), node: self.state.node_name(source) }.into();
         self.events.push(Event::HandoverAborted { container: id, name, epoch, reason });
         if container.home == container.assignment().map(|held| held.node) {
             container.home = Some(source);
@@ -266,13 +266,20 @@ impl Step<'_> {
     }
 
     /// Tells users that a live migration, if one was under way, ends in a start without the memory.
-    pub(super) fn memory_lost(&mut self, container: &Container, reason: Arc<str>) {
+    pub(super) fn memory_lost(&mut self, container: &Container, reason: Reason) {
         let Some(held) = container.assignment() else { return };
         if *held.stage() != LiveStage::Idle && !matches!(held.order, Order::Prepare { .. }) {
             let (name, epoch) = (container.spec.name.clone(), held.epoch);
-            self.events.push(Event::MemoryLost { container: container.id, name, epoch, reason });
+            self.events.push(Event::MemoryLost { container: container.id, name, epoch, reason: reason.into() });
         }
     }
+}
+
+fn not_live(name: &Name, reason: &Reason, remedy: &str) -> Rejected {
+    wrong_state(RefusalText::worded(|wording| {
+        let verb = if wording == Wording::Old { "move" } else { "migrate" };
+        format!("{name} cannot {verb} live: {}{remedy}", reason.words(wording))
+    }))
 }
 
 /// Ends a stage that no longer fits the order. Every container is stored through this, so whatever changes an order also

@@ -145,7 +145,7 @@ impl Step<'_> {
         if mirror.work.damage.is_empty() {
             mirror.work.damage = Damage::default();
         } else if mirror.work.damage.blocks.iter().any(|block| before.binary_search(block).is_err()) {
-            let text = volumes::damage_text(self.state, mirror).unwrap_or_default();
+            let text = volumes::damage_text(self.state, mirror).unwrap_or_default().to_string();
             self.tell_of_mirror(mirror, MirrorNews::Damaged, node, text);
         }
     }
@@ -227,7 +227,7 @@ impl Step<'_> {
                 format!(
                     "the copy of {name} on {called} is not current ({}); wait for it, or give up the writes that it \
                      lacks with `quoratectl storage promote`",
-                    volumes::copy_text(self.state, mirror, copy)
+                    volumes::copy_condition(self.state, mirror, copy)
                 )
             }
             _ if mirror.is_whole() && mirror.work.is_verifying() && !accepts_loss => {

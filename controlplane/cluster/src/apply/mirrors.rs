@@ -268,7 +268,7 @@ impl Step<'_> {
         } else if self.node(node)?.up().is_none() && dropped.is_some() {
             return Err(wrong_state(format!("{called} is not up")));
         } else if let Some(copy) = copy.filter(|copy| !is_complete(copy)) {
-            let text = volumes::copy_text(self.state, mirror, copy);
+            let text = volumes::copy_condition(self.state, mirror, copy);
             return Err(wrong_state(format!("the copy of {name} on {called} is not complete: {text}")));
         }
         if let Some(born) = dropped.map(|place| mirror.dropped.remove(place).born).or(on_image) {

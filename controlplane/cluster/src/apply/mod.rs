@@ -1,6 +1,6 @@
 //! Applies one command to the state, completely or not at all, and returns the outcome and the events. There is no I/O
 //! and no clock here. A refusal is plain data and part of the replicated result. Below [`RULES`] the state hash covers
-//! its text, so texts that those levels can produce must stay (see `stored_texts`).
+//! its words, so a refusal that those levels can produce is reworded only with `reworded!`.
 
 mod valid;
 mod members;
@@ -63,13 +63,14 @@ use std::sync::Arc;
 
 use planted::checked;
 
-use crate::command::{Applied, Command, Done, Entry, Kind, Outcome, Rejected};
+use crate::command::{Applied, Command, Done, Entry, Kind, Outcome, RefusalText, Rejected};
 use crate::event::Event;
 use crate::level::{BACKUP_RECORDS, REVISIONS, RULES};
 use crate::model::container::Container;
 use crate::model::ids::{ContainerId, NodeId, Revision};
 use crate::model::member::Membership;
 use crate::model::node::{Intent, Node};
+use crate::model::reason::{Reason, StoredReason, Unhashed, Wording};
 use crate::model::report::NodeReport;
 use crate::model::template::Template;
 use crate::state::State;
@@ -102,7 +103,9 @@ pub fn apply(state: &mut State, index: Revision, entry: &Entry) -> Applied {
         Seen::Never => {
             let applied = Step::begin(state, index, entry).carry_out(&entry.command);
             let fingerprint = state.has_level(RULES).then_some(request.fingerprint);
-            let (outcome, changed) = (applied.outcome.clone(), applied.changed);
+            let wording = if fingerprint.is_some() { Wording::Current } else { Wording::Old };
+            let outcome = applied.outcome.clone().map_err(|rejected| rejected.in_wording(wording));
+            let changed = applied.changed;
             state.remember(request, Remembered { revision: index, outcome, fingerprint, changed });
             applied
         }
@@ -336,6 +339,15 @@ impl<'a> Step<'a> {
         self.state.has_level(RULES)
     }
 
+    /// Returns a refusal as the fault of a run.
+    fn as_fault(&self, rejected: Rejected) -> StoredReason {
+        if !self.state.has_level(crate::level::REASONS) {
+            return StoredReason::old(&rejected.in_wording(Wording::Old).to_string());
+        }
+        let text = Unhashed(rejected.to_string().into());
+        self.state.storable(&Reason::Refused { code: rejected.code().to_owned(), text })
+    }
+
     fn container(&self, id: ContainerId) -> Result<Container, Rejected> {
         let found = self.state.container(id).map(|container| Container::clone(container));
         found.ok_or_else(|| not_found(Kind::Container, id))
@@ -350,10 +362,10 @@ fn not_found(kind: Kind, what: impl fmt::Display) -> Rejected {
     Rejected::NotFound { kind, what: what.to_string().into() }
 }
 
-fn wrong_state(problem: impl Into<String>) -> Rejected {
-    Rejected::WrongState { problem: problem.into().into() }
+fn wrong_state(problem: impl Into<RefusalText>) -> Rejected {
+    Rejected::WrongState { problem: problem.into() }
 }
 
-fn invalid(field: &'static str, problem: impl Into<String>) -> Rejected {
-    Rejected::Invalid { field, problem: problem.into().into() }
+fn invalid(field: &'static str, problem: impl Into<RefusalText>) -> Rejected {
+    Rejected::Invalid { field, problem: problem.into() }
 }

@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, objects, valid};
+use crate::command::reworded;
 use crate::event::{Event, ExternalsEvent};
 use crate::level::SITE;
 use crate::model::ids::{ContainerId, Name};
@@ -160,14 +161,19 @@ impl Step<'_> {
         let name = &attachment.network;
         let network = self.state.network(name).ok_or_else(|| not_found(Kind::Network, name))?;
         let access = network.plan.access();
-        let access = access.ok_or_else(|| invalid("networks", format!("{name} is private: containers keep out")))?;
+        let access = access.ok_or_else(|| invalid("networks", reworded!("{name} is a private network, which takes no containers; name a public one", was "{name} is private: containers keep out")))?;
         Ok((network, access))
     }
 
     pub(super) fn may_have(&self, network: &Network, address: Address) -> Result<(), Rejected> {
         let subnet = network.plan.subnet;
         if !subnet.usable().contains(address) {
-            return Err(invalid("networks", format!("{address} is no address of {} ({subnet})", network.name)));
+            let name = &network.name;
+            let problem = reworded!(
+                "{address} is not an address of {name} ({subnet})",
+                was "{address} is no address of {name} ({subnet})"
+            );
+            return Err(invalid("networks", problem));
         }
         if let Some(service) = self.state.services().find(|it| it.addresses.iter().any(|it| it.address == address)) {
             let (what, by) = (address.to_string().into(), format!("service {}", service.name).into());
@@ -237,7 +243,10 @@ pub(super) fn can_be_gateway(subnet: Subnet, gateway: Address) -> bool {
 pub(super) fn sound(plan: &NetworkPlan, is_upgraded: bool) -> Result<(), Rejected> {
     let (subnet, hosts) = (plan.subnet, plan.subnet.usable());
     if subnet.hosts().is_none() && !(is_upgraded && subnet.base().is_unicast()) {
-        return Err(invalid("subnet", format!("{subnet} has no room for two machines")));
+        return Err(invalid(
+            "subnet",
+            reworded!("{subnet} is too small: it must have addresses for two machines", was "{subnet} has no room for two machines"),
+        ));
     }
     if let Some(mtu) = plan.mtu.filter(|mtu| !MTU.contains(mtu)) {
         return Err(invalid("mtu", format!("{mtu} is not within {} and {}", MTU.start(), MTU.end())));
@@ -246,10 +255,16 @@ pub(super) fn sound(plan: &NetworkPlan, is_upgraded: bool) -> Result<(), Rejecte
     name_service(names)?;
     let is_sound = |gateway| hosts.contains(gateway) || is_upgraded && can_be_gateway(subnet, gateway);
     if let Some(gateway) = gateway.filter(|gateway| !is_sound(*gateway)) {
-        return Err(invalid("gateway", format!("{gateway} is no address of {subnet}")));
+        return Err(invalid(
+            "gateway",
+            reworded!("{gateway} is not an address of {subnet}", was "{gateway} is no address of {subnet}"),
+        ));
     }
     if pool.first > pool.last {
-        return Err(invalid("pool", format!("{pool} ends before it begins")));
+        return Err(invalid(
+            "pool",
+            reworded!("the last address of {pool} comes before the first", was "{pool} ends before it begins"),
+        ));
     }
     if !hosts.contains(pool.first) || !hosts.contains(pool.last) {
         return Err(invalid("pool", format!("{pool} is not within {hosts}, the addresses of {subnet}")));
@@ -259,7 +274,7 @@ pub(super) fn sound(plan: &NetworkPlan, is_upgraded: bool) -> Result<(), Rejecte
     if !(1..=15).contains(&bridge.len()) || !bridge.bytes().all(sound) || bridge.starts_with('.') {
         return Err(invalid(
             "bridge",
-            format!("{bridge:?} cannot name an interface; at most 15 letters and digits do"),
+            reworded!("{bridge:?} is not an interface name; use at most 15 letters and digits", was "{bridge:?} cannot name an interface; at most 15 letters and digits do"),
         ));
     }
     if *vlan > 4_094 {
@@ -281,21 +296,24 @@ pub(super) fn sound(plan: &NetworkPlan, is_upgraded: bool) -> Result<(), Rejecte
 fn name_service(NameService { servers, search }: &NameService) -> Result<(), Rejected> {
     name_servers("name_servers", servers)?;
     if !search.is_empty() && !is_domain(search) {
-        return Err(invalid("search_domain", format!("{search:?} is no domain; one looks like example.org")));
+        return Err(invalid(
+            "search_domain",
+            reworded!("{search:?} is not a domain; write it as example.org", was "{search:?} is no domain; one looks like example.org"),
+        ));
     }
     Ok(())
 }
 
 pub(super) fn name_servers(field: &'static str, servers: &[Address]) -> Result<(), Rejected> {
     if servers.len() > NAME_SERVERS_MAX {
-        let problem = format!("{} servers; resolvers ask the first {NAME_SERVERS_MAX}", servers.len());
+        let problem = reworded!("{} DNS servers; at most {NAME_SERVERS_MAX} are allowed, because resolvers ask no more", was "{} servers; resolvers ask the first {NAME_SERVERS_MAX}", servers.len());
         return Err(invalid(field, problem));
     }
     for (place, server) in servers.iter().enumerate() {
         if !server.is_unicast() {
             return Err(invalid(
                 field,
-                format!("nobody answers containers at {server}; give an address they can reach"),
+                reworded!("containers cannot reach {server}; give the address of a DNS server that they can reach", was "nobody answers containers at {server}; give an address they can reach"),
             ));
         }
         if servers[..place].contains(server) {

@@ -9,6 +9,7 @@ use crate::model::container::Container;
 use crate::model::decision::Trigger;
 use crate::model::ids::NodeId;
 use crate::model::node_history::NodeFailure;
+use crate::model::reason::Reason;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Failed {
@@ -37,7 +38,7 @@ impl Step<'_> {
         &self,
         container: Container,
         node: NodeId,
-        reason: &Arc<str>,
+        reason: &Reason,
         failed: Failed,
     ) -> Container {
         let boot = self.state.node(node).and_then(|node| node.health.boot());
@@ -45,7 +46,7 @@ impl Step<'_> {
         let (at, has_run) = (self.state.clock(), failed == Failed::ToKeepRunning);
         container.with_node_history(|history| {
             history.failures.retain(|failure| failure.node != node);
-            history.failures.push(NodeFailure { node, boot, at, has_run, reason: Arc::clone(reason) });
+            history.failures.push(NodeFailure { node, boot, at, has_run, reason: self.state.storable(reason) });
             history.failures.drain(..history.failures.len().saturating_sub(NodeFailure::KEPT));
         })
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use planted::planted;
 
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, valid, wrong_state};
-use crate::command::{IntentOrder, Registration};
+use crate::command::{IntentOrder, Registration, reworded};
 use crate::event::Event;
 use crate::model::fence::{FencingClass, Proof, ReceiptScope};
 use crate::model::ids::{Incarnation, Name, NodeId, SecretHash};
@@ -162,12 +162,16 @@ impl Step<'_> {
         let since = self.index;
         let intent = match (order, node.intent) {
             (IntentOrder::Cordon, Intent::Maintenance { .. }) => {
-                return Err(wrong_state(format!("{} is in maintenance and takes nothing anyway", node.name)));
+                return Err(wrong_state(
+                    reworded!("{} is in maintenance and takes no containers anyway", was "{} is in maintenance and takes nothing anyway", node.name),
+                ));
             }
             (IntentOrder::Cordon, _) => Intent::Cordoned,
             (IntentOrder::Uncordon, Intent::Schedulable | Intent::Cordoned) => Intent::Schedulable,
             (IntentOrder::Uncordon, intent) => {
-                return Err(wrong_state(format!("{} is {intent}, not cordoned; return it instead", node.name)));
+                return Err(wrong_state(
+                    reworded!("{} is {intent}, not cordoned; use `quoratectl node return {0}`", was "{} is {intent}, not cordoned; return it instead", node.name),
+                ));
             }
             (IntentOrder::Drain, intent @ Intent::Draining { .. }) => intent,
             (IntentOrder::Drain, _) => Intent::Draining { since },
@@ -263,5 +267,5 @@ fn was_lost(health: &Health) -> bool {
 }
 
 pub(super) fn intent_changed(node: &Node) -> Event {
-    Event::NodeIntentChanged { node: node.id, name: node.name.clone(), intent: node.intent.to_string().into() }
+    Event::NodeIntentChanged { node: node.id, name: node.name.clone(), intent: node.intent }
 }

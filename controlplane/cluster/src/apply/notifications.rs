@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, valid, wrong_state};
-use crate::command::NotificationCommand;
+use crate::command::{NotificationCommand, reworded};
 use crate::event::{Event, NotificationEvent, NotificationNews};
 use crate::model::alarm::Severity;
 use crate::model::ids::Name;
@@ -55,7 +55,7 @@ impl Step<'_> {
         if old.is_none() && all.targets.len() >= NOTIFICATION_TARGETS_MAX {
             return Err(invalid(
                 "name",
-                format!("there are {NOTIFICATION_TARGETS_MAX} targets, the most there can be"),
+                reworded!("there are {NOTIFICATION_TARGETS_MAX} targets, which is the limit", was "there are {NOTIFICATION_TARGETS_MAX} targets, the most there can be"),
             ));
         }
         // A target that is mended gets what it has missed, but not what it had not wanted.

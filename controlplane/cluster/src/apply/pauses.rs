@@ -15,6 +15,7 @@ use crate::model::fence::{FenceCause, Proof};
 use crate::model::ids::{ContainerId, Incarnation};
 use crate::model::node::{Health, Node};
 use crate::model::node_history::FrozenEpoch;
+use crate::model::reason::Reason;
 use crate::model::time::Span;
 use crate::query::groups::runs_on;
 
@@ -41,7 +42,7 @@ impl Step<'_> {
                 self.events.push(Event::ContainerThawed { container: *id, name, node: node.id, took });
             }
             match order {
-                Order::Prepare { .. } => self.back_to_run(container, "its node had no lease for a time".into()),
+                Order::Prepare { .. } => self.back_to_run(container, Reason::SourceHadNoLease.into()),
                 _ => self.put(container),
             }
         }

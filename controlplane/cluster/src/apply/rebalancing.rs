@@ -24,7 +24,7 @@ impl Step<'_> {
                 rebalancing.pass.iter_mut().for_each(|pass| pass.moves += 1);
             }
             RebalanceCommand::End { outcome } => {
-                valid::reason(outcome)?;
+                valid::stored_reason(outcome)?;
                 rebalancing.pass.take().ok_or_else(|| wrong_state("no rebalancing is under way"))?;
                 rebalancing.outcome = outcome.clone();
                 self.events.push(Event::Planned(PlannedEvent::RebalanceEnded { outcome: outcome.clone() }));

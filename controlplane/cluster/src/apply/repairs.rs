@@ -33,7 +33,7 @@ impl Step<'_> {
             RepairCommand::HoldChecks { container, span, reason } => self.hold_checks(*container, *span, reason),
             RepairCommand::ResumeChecks { container } => self.expire_checks_hold(*container),
             RepairCommand::NoteCall { container, text } => {
-                self.tell_of_repair(RepairNews::Requested, *container, &valid::fault(text));
+                self.tell_of_repair(RepairNews::Called, *container, &valid::fault(text));
                 Ok(Done::Nothing)
             }
         }
@@ -80,7 +80,7 @@ impl Step<'_> {
                 about("restart", &it.id)
             }
             Command::Backup(BackupCommand::Ask { works, .. }) => {
-                works.iter().map(|work| (work.container(), state.work_text(work))).collect()
+                works.iter().map(|work| (work.container(), state.describe_work(work).to_string())).collect()
             }
             Command::Backup(BackupCommand::SkipIds { .. }) => vec![(None, "preparation of an adoption".to_owned())],
             Command::Mirror { volume, command: MirrorCommand::Verify, .. } => {

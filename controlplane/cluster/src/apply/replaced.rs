@@ -12,6 +12,7 @@ use crate::model::disk::{Disk, DiskSnapshot, DiskUse};
 use crate::model::ids::{Epoch, Name};
 use crate::model::job::{SNAPSHOTS_MAX, Snapshot};
 use crate::model::names::Names as _;
+use crate::model::reason::Reason;
 use crate::model::replaced::Replaced;
 use crate::model::time::WallTime;
 
@@ -123,18 +124,18 @@ impl Step<'_> {
         match run.made.take() {
             Some(kept) => {
                 container.confirm_replaced(run.snapshot(), kept.bytes, self.state.clock());
-                let kept =
-                    format!("`quoratectl container restore {} {name}` brings back the old files", container.spec.name);
-                run.note = if run.note.is_empty() { kept.into() } else { format!("{}; {kept}", run.note).into() };
+                let kept = Reason::OldFilesKept { container: container.spec.name.clone(), snapshot: name };
+                let note = match run.note.is_empty() {
+                    true => kept,
+                    false => Reason::Notes { first: run.note.cause(), second: kept.into() },
+                };
+                run.note = self.state.storable(&note);
             }
             None if run.fault.is_empty() || is_untouched && run.losses == 0 => container.drop_snapshot(run.snapshot()),
             None => {
                 let folder = Replaced::folder(run.number);
-                let doubt = format!(
-                    "the path may be replaced already; its old files are then beside it in {folder}/old, or else in \
-                     snapshot {name}"
-                );
-                run.fault = valid::fault(&format!("{}; {doubt}", run.fault));
+                let fault = Reason::MayBeReplaced { cause: run.fault.cause(), folder, snapshot: name };
+                run.fault = valid::stored_fault(&self.state.storable(&fault));
                 return;
             }
         }

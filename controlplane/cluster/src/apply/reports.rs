@@ -17,6 +17,7 @@ use crate::model::container::{
 use crate::model::failures::FORGIVEN_AFTER;
 use crate::model::ids::{ContainerId, Epoch, Incarnation, NodeId};
 use crate::model::names::Names;
+use crate::model::reason::Reason;
 use crate::model::time::Span;
 
 impl Step<'_> {
@@ -53,8 +54,9 @@ impl Step<'_> {
                     self.rehearsed(container, *attempt, *took);
                 }
                 Reported::CannotPrepare { reason } if is_target(&container, node, incarnation, *epoch) => {
-                    let container = self.penalised(container, node, reason);
-                    self.back_to_run(container, Arc::clone(reason));
+                    let reason = Reason::Reported { text: Arc::clone(reason) };
+                    let container = self.penalised(container, node, &reason);
+                    self.back_to_run(container, reason.into());
                 }
                 _ => {}
             }
@@ -163,7 +165,10 @@ impl Step<'_> {
         // Nobody has asked for it to stop or to change its node.
         if container.assignment().is_some_and(|held| held.rehearses()) {
             if *end == End::Stopped {
-                self.memory_lost(&container, format!("on {}: {end}", self.state.node_name(from)).into());
+                self.memory_lost(
+                    &container,
+                    Reason::ClosedDuringMove { node: self.state.node_name(from), end: end.clone() },
+                );
             }
             return self.close_unasked(container, from, end);
         }
@@ -187,12 +192,15 @@ impl Step<'_> {
             }
             // It was resumed, and has ended before that was reported.
             End::Exited(_) | End::Unhealthy { .. } if leaving.is_none() => {}
-            _ => self.memory_lost(&container, format!("on {}: {end}", self.state.node_name(from)).into()),
+            _ => self.memory_lost(
+                &container,
+                Reason::ClosedDuringMove { node: self.state.node_name(from), end: end.clone() },
+            ),
         }
         match order {
             Some(Order::Handoff { .. }) if self.state.is_going_off() => {
                 let (name, epoch, reason) =
-                    (container.spec.name.clone(), container.epoch, "the cluster is going off".into());
+                    (container.spec.name.clone(), container.epoch, Reason::ClusterGoesOff.into());
                 self.events.push(Event::HandoverAborted { container: container.id, name, epoch, reason });
                 self.unplace(container, Unplaced::Moving { from });
             }
@@ -211,7 +219,7 @@ impl Step<'_> {
         let order = container.assignment().map(|assignment| &assignment.order);
         if let Some(Order::Prepare { .. } | Order::Handoff { .. }) = order {
             let (name, epoch) = (container.spec.name.clone(), container.epoch);
-            let reason = "it ended on the source".into();
+            let reason = Reason::EndedOnSource.into();
             self.events.push(Event::HandoverAborted { container: container.id, name, epoch, reason });
         }
         match end {
@@ -234,13 +242,14 @@ impl Step<'_> {
             | End::Failed { reason }
             | End::NotResumed { reason } => {
                 self.note_failed_start(&container, reason);
-                let container = self.with_node_failure(container, on, reason, Failed::ToStart);
-                let container = self.penalised(container, on, reason);
+                let reported = Reason::Reported { text: Arc::clone(reason) };
+                let container = self.with_node_failure(container, on, &reported, Failed::ToStart);
+                let container = self.penalised(container, on, &reported);
                 if container.start_failures.len() >= StartFailure::KEPT {
                     let failures = container.start_failures.iter();
                     let nodes: Vec<String> = failures.map(|failure| self.state.node_name(failure.node)).collect();
-                    let why = format!("could not be started on {}; the last said: {reason}", nodes.join(", "));
-                    self.hold(container, why.into(), Retry::Later);
+                    let why = Reason::StartFailedEverywhere { nodes: nodes.join(", "), fault: Arc::clone(reason) };
+                    self.hold(container, why, Retry::Later);
                 } else {
                     self.unplace(container, Unplaced::StartFailed { on, reason: Arc::clone(reason) });
                 }
@@ -249,10 +258,10 @@ impl Step<'_> {
     }
 
     /// Returns `container` with the failed start on `node` noted. Older ones that no longer count are dropped.
-    pub(super) fn penalised(&self, container: Container, node: NodeId, reason: &Arc<str>) -> Container {
+    pub(super) fn penalised(&self, container: Container, node: NodeId, reason: &Reason) -> Container {
         let at = self.state.clock();
         let earlier = container.start_failures.iter().filter(|failure| failure.node != node && failure.counts(at));
-        let latest = StartFailure { node, at, reason: Arc::clone(reason) };
+        let latest = StartFailure { node, at, reason: self.state.storable(reason) };
         let all: Vec<StartFailure> = earlier.cloned().chain([latest]).collect();
         let start_failures = all[all.len().saturating_sub(StartFailure::KEPT)..].into();
         Container { start_failures, ..container }

@@ -15,6 +15,7 @@ use crate::model::disk::{
 };
 use crate::model::ids::{ContainerId, Epoch, Incarnation, NodeId};
 use crate::model::names::Names as _;
+use crate::model::reason::{Reason, StoredReason};
 use crate::query::disks::{DiskEligibility, best_member, drains, eligibility, is_news, next_member};
 
 /// Maximum length of a fault in a report, in bytes.
@@ -26,9 +27,9 @@ impl Step<'_> {
         disk: &mut Disk,
         after: u64,
         (id, epoch): (ContainerId, Epoch),
-        reason: &Arc<str>,
+        reason: &StoredReason,
     ) -> Result<(), Rejected> {
-        valid::reason(reason)?;
+        valid::stored_reason(reason)?;
         let (member, _) = self.assigned(id, epoch)?;
         if planted!("disk-granted-at-suspicion") && disk.writer().is_some_and(|(holder, _)| holder != id) {
             disk.reservations.clear();
@@ -46,8 +47,8 @@ impl Step<'_> {
         }
         (disk.number, disk.next) = (after + 1, None);
         let (number, stage) = (disk.number, ReservationStage::Granted);
-        disk.reservations.insert(id, Reservation { number, epoch, stage, reason: Arc::clone(reason), release: None });
-        self.tell_of_member(disk, id, number, MemberEvent::Granted { reason: Arc::clone(reason) });
+        disk.reservations.insert(id, Reservation { number, epoch, stage, reason: reason.clone(), release: None });
+        self.tell_of_member(disk, id, number, MemberEvent::Granted { reason: reason.cause() });
         Ok(())
     }
 
@@ -79,7 +80,7 @@ impl Step<'_> {
         disk.is_kept_free = false;
         disk.member_states.values_mut().for_each(|member_state| member_state.fault = None);
         if let Some(target) = target.filter(|_| !stays) {
-            self.send_disk(disk, target, Urgency::of(now), "moved on request".into());
+            self.send_disk(disk, target, Urgency::of(now), self.state.storable(&Reason::MovedOnRequest));
         }
         Ok(())
     }
@@ -91,7 +92,7 @@ impl Step<'_> {
         }
         disk.next = None;
         for holder in disk.reservations.keys().copied().collect::<Vec<_>>() {
-            self.order_release(disk, holder, Urgency::of(now), "freed on request".into());
+            self.order_release(disk, holder, Urgency::of(now), self.state.storable(&Reason::FreedOnRequest));
         }
         Ok(())
     }
@@ -101,15 +102,15 @@ impl Step<'_> {
         disk: &mut Disk,
         number: u64,
         to: ContainerId,
-        reason: &Arc<str>,
+        reason: &StoredReason,
     ) -> Result<(), Rejected> {
-        valid::reason(reason)?;
+        valid::stored_reason(reason)?;
         self.able_member(disk, to)?;
         if !disk.writer().is_some_and(|(holder, held)| held.number == number && held.release.is_none() && holder != to)
         {
             return Err(wrong_state(format!("reservation {number} of disk {} is ending already", disk.name)));
         }
-        self.send_disk(disk, to, Urgency::Gentle, Arc::clone(reason));
+        self.send_disk(disk, to, Urgency::Gentle, reason.clone());
         Ok(())
     }
 
@@ -148,7 +149,7 @@ impl Step<'_> {
         if let Some((number, fault)) = &found.job
             && disk.job.as_ref().is_some_and(|job| (job.container, job.number) == (id, *number))
         {
-            self.end_disk_job(disk, fault.clone());
+            self.end_disk_job(disk, fault.clone().map(|text| Reason::Reported { text }));
         }
         if let Some((_, ask)) = ask {
             self.note_ask(disk, id, ask);
@@ -160,16 +161,16 @@ impl Step<'_> {
     pub(super) fn leave_disks(&mut self, member: &Container) {
         let Some(held) = member.assignment() else { return };
         let status = self.state.status(member.id).filter(|status| status.epoch == held.epoch);
-        let reason: Arc<str> = match status.map(|status| &status.observed) {
-            Some(Observed::Closed { .. }) => "the container has ended".into(),
-            _ => format!("{} is fenced", self.state.node_name(held.node)).into(),
-        };
+        let reason = Arc::new(match status.map(|status| &status.observed) {
+            Some(Observed::Closed { .. }) => Reason::HolderEnded,
+            _ => Reason::NodeIsFenced { node: self.state.node_name(held.node) },
+        });
         for part in member.spec_in_force().disks.iter() {
             let Some(mut disk) = self.state.disk(&part.disk).map(|disk| Disk::clone(disk)) else { continue };
             disk.member_states.remove(&member.id);
             disk.next.take_if(|next| next.0 == member.id);
             if disk.job.as_ref().is_some_and(|job| job.container == member.id) {
-                self.end_disk_job(&mut disk, Some(format!("{} has ended meanwhile", member.spec.name).into()));
+                self.end_disk_job(&mut disk, Some(Reason::EndedMeanwhile { container: member.spec.name.clone() }));
             }
             if let Some(held) = disk.reservations.remove(&member.id) {
                 self.tell_of_member(&disk, member.id, held.number, MemberEvent::Released { reason: reason.clone() });
@@ -203,23 +204,23 @@ impl Step<'_> {
     }
 
     /// Makes the holder let go, and keeps the disk for `to`.
-    fn send_disk(&mut self, disk: &mut Disk, to: ContainerId, urgency: Urgency, reason: Arc<str>) {
+    fn send_disk(&mut self, disk: &mut Disk, to: ContainerId, urgency: Urgency, reason: StoredReason) {
         disk.member_states.entry(to).and_modify(|member_state| (member_state.wants, member_state.fault) = (true, None));
-        disk.next = Some((to, Arc::clone(&reason)));
+        disk.next = Some((to, reason.clone()));
         if let Some((holder, _)) = disk.writer() {
             self.order_release(disk, holder, urgency, reason);
         }
     }
 
-    fn order_release(&mut self, disk: &mut Disk, holder: ContainerId, urgency: Urgency, reason: Arc<str>) {
+    fn order_release(&mut self, disk: &mut Disk, holder: ContainerId, urgency: Urgency, reason: StoredReason) {
         let Some(held) = disk.reservations.get_mut(&holder) else { return };
         if held.release.as_ref().is_some_and(|release| release.urgency >= urgency) {
             return;
         }
         let is_blocked = held.release.as_ref().is_some_and(|release| release.is_blocked);
-        held.release = Some(Release { urgency, reason: Arc::clone(&reason), is_blocked });
+        held.release = Some(Release { urgency, reason: reason.clone(), is_blocked });
         let (number, ends_container) = (held.number, urgency == Urgency::End);
-        self.tell_of_member(disk, holder, number, MemberEvent::Releasing { reason, ends_container });
+        self.tell_of_member(disk, holder, number, MemberEvent::Releasing { reason: reason.cause(), ends_container });
     }
 
     fn note_mount(&mut self, disk: &mut Disk, id: ContainerId, number: u64, mount: &MountState) {
@@ -246,7 +247,7 @@ impl Step<'_> {
                 return;
             }
         };
-        let reason = held.release.as_ref().map_or("it has let go".into(), |release| Arc::clone(&release.reason));
+        let reason = held.release.as_ref().map_or(Reason::HolderLetGo.into(), |release| release.reason.cause());
         disk.reservations.remove(&id);
         let asks_again = !self.claims_by_itself(disk, id) && disk.next.as_ref().is_none_or(|next| next.0 != id);
         disk.member_states.entry(id).and_modify(|member_state| {
@@ -265,7 +266,7 @@ impl Step<'_> {
     }
 
     fn note_ask(&mut self, disk: &mut Disk, id: ContainerId, ask: DiskAsk) {
-        let name = self.state.container_name(id);
+        let container = self.state.container_name(id);
         let own = disk.reservations.get(&id).map(|held| held.release.as_ref().map(|release| release.urgency));
         // The requests of a holder that is being killed count no more, or two members would kill each other.
         if own == Some(Some(Urgency::End)) {
@@ -278,16 +279,17 @@ impl Step<'_> {
         match ask {
             DiskAsk::Free => {
                 disk.next.take_if(|next| next.0 == id);
-                self.order_release(disk, id, Urgency::Gentle, format!("{name} has asked to let go").into());
+                self.order_release(disk, id, Urgency::Gentle, self.state.storable(&Reason::AskedToLetGo { container }));
             }
             DiskAsk::Take if own.is_none() && can_take && !disk.is_kept_free => {
-                self.send_disk(disk, id, Urgency::End, format!("{name} takes disk {}", disk.name).into());
+                let reason = self.state.storable(&Reason::TakesDisk { container, disk: disk.name.clone() });
+                self.send_disk(disk, id, Urgency::End, reason);
             }
             DiskAsk::Hold | DiskAsk::Take => {}
         }
     }
 
-    fn end_disk_job(&mut self, disk: &mut Disk, fault: Option<Arc<str>>) {
+    fn end_disk_job(&mut self, disk: &mut Disk, fault: Option<Reason>) {
         let Some(job) = disk.job.take() else { return };
         let (snapshot, taken) = (job.snapshot, self.state.clock());
         match job.operation {
@@ -301,7 +303,8 @@ impl Step<'_> {
             }
             _ => {}
         }
-        disk.job_fault = fault.clone();
+        disk.job_fault = fault.as_ref().map(|fault| self.state.storable(fault));
+        let fault = fault.map(Arc::new);
         self.tell_of_member(
             disk,
             job.container,

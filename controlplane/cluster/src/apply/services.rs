@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Done, Kind, Outcome, Rejected, Step, invalid, not_found, wrong_state};
-use crate::command::ServiceCommand;
+use crate::command::{ServiceCommand, about_time, reworded};
 use crate::event::{Event, ServiceEvent};
 use crate::model::container::{Container, ContainerSpec};
 use crate::model::ids::{ContainerId, Name, NodeId, ServiceId};
@@ -71,7 +71,10 @@ impl Step<'_> {
     fn add_service(&mut self, name: &Name, spec: &Arc<ServiceSpec>) -> Outcome {
         sound(spec)?;
         if self.state.services().count() >= SERVICES_MAX {
-            return Err(invalid("name", format!("there are {SERVICES_MAX} services, the most there can be")));
+            return Err(invalid(
+                "name",
+                reworded!("there are {SERVICES_MAX} services, which is the limit", was "there are {SERVICES_MAX} services, the most there can be"),
+            ));
         }
         let addresses = self.addresses_for(&spec.addresses).and_then(|addresses| {
             for (attachment, address) in spec.addresses.iter().zip(addresses.iter()) {
@@ -109,7 +112,10 @@ impl Step<'_> {
     fn respecify(&mut self, service: &mut Service, spec: &Arc<ServiceSpec>) -> Result<(), Rejected> {
         sound(spec)?;
         if spec.addresses != service.spec.addresses {
-            return Err(invalid("addresses", "the addresses of a service never change; add another service"));
+            return Err(invalid(
+                "addresses",
+                reworded!("the VIPs of a service never change; add another service", was "the addresses of a service never change; add another service"),
+            ));
         }
         if *spec != service.spec {
             service.spec = Arc::clone(spec);
@@ -220,7 +226,8 @@ impl Step<'_> {
         for backend in before.backends.iter().filter(|backend| backend.out.is_none() && !owns(&table, backend)) {
             let Some(container) = self.state.container(backend.container) else { continue };
             let reason = table.backend(backend.container, backend.epoch).and_then(|(_, backend)| backend.out.clone());
-            let reason = reason.unwrap_or_else(|| backend_status(self.state, service, container).to_string().into());
+            let reason =
+                reason.map_or_else(|| backend_status(self.state, service, container).reason().into(), |it| it.cause());
             let (container, name) = (container.id, container.spec.name.clone());
             self.tell(&service.name, ServiceEvent::MemberOut { container, name, reason });
         }
@@ -268,7 +275,9 @@ impl Step<'_> {
 
 fn no_member(service: &Name, container: &Container) -> Rejected {
     let name = &container.spec.name;
-    wrong_state(format!("{name} is no member of {service}; `quoratectl service show {service}` lists them"))
+    wrong_state(
+        reworded!("{name} is not a backend of {service}; `quoratectl service show {service}` lists them", was "{name} is no member of {service}; `quoratectl service show {service}` lists them"),
+    )
 }
 
 /// Checks the size of a node's report. For the leader too, before it proposes.
@@ -310,7 +319,7 @@ fn sound(ServiceSpec { addresses, rules, drain }: &ServiceSpec) -> Result<(), Re
         }
     }
     if *drain > DRAIN_MAX {
-        return Err(invalid("drain_ms", format!("{} is above one hour", drain.stored())));
+        return Err(invalid("drain_ms", about_time(*drain, "is above one hour")));
     }
     Ok(())
 }
@@ -341,7 +350,10 @@ pub(super) fn memberships(state: &State, spec: &ContainerSpec) -> Result<(), Rej
             return Err(invalid(FIELD, problem));
         }
         if state.service_members(name).filter(|it| it.spec.name != spec.name).count() >= SERVICE_MEMBERS_MAX {
-            return Err(invalid(FIELD, format!("{name} has {SERVICE_MEMBERS_MAX} members, the most there can be")));
+            return Err(invalid(
+                FIELD,
+                reworded!("{name} has {SERVICE_MEMBERS_MAX} members, which is the limit", was "{name} has {SERVICE_MEMBERS_MAX} members, the most there can be"),
+            ));
         }
     }
     Ok(())

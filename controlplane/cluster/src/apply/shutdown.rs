@@ -62,7 +62,7 @@ impl Step<'_> {
             return Ok(());
         }
         let reboots = || "the majority of the members is about to reboot; try again afterwards".to_owned();
-        Err(wrong_state(shutdown::alarm(self.state).map_or_else(reboots, |alarm| alarm.text)))
+        Err(wrong_state(shutdown::alarm(self.state).map_or_else(reboots, |alarm| alarm.text.to_string())))
     }
 
     /// Asking again changes only the time limit, if one is given or the last one has passed in vain.

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use super::{Kind, Rejected, Step, invalid, not_found, valid, wrong_state};
+use crate::command::reworded;
 use crate::event::BackupNews;
 use crate::model::backup::{Run, StorageMove, Work};
 use crate::model::container::{Container, Desired};
@@ -23,18 +24,18 @@ impl Step<'_> {
         } else if state.has_files_on(container.id, &to.name, Some(order.node)) {
             return Err(wrong_state(format!("{name} is on storage {} already", to.name)));
         } else if state.storage(&container.spec.storage).is_some_and(is_twin) {
-            return Err(invalid("storage", format!("{} and {} are the same folder", to.name, container.spec.storage)));
+            return Err(invalid(
+                "storage",
+                reworded!("{} and {} are the same directory", was "{} and {} are the same folder", to.name, container.spec.storage),
+            ));
         }
         let moved = order.applied_to(container);
         self.has_port_left(&to.name)?;
         valid::spec(state, &moved.spec)?;
         self.check_size(&moved.spec)?;
         self.check_member(&moved.spec)?;
-        placement::feasible(state, &moved, order.node).map_err(|rejection| Rejected::Infeasible {
-            container: container.id,
-            node: order.node,
-            reason: rejection.to_string().into(),
-        })
+        placement::feasible(state, &moved, order.node)
+            .map_err(|rejection| super::containers::infeasible(container.id, order.node, &rejection))
     }
 
     /// Errs if anything but the container itself needs its files where they are.
@@ -77,7 +78,7 @@ impl Step<'_> {
         let switched =
             container.as_ref().filter(|_| run.fault.is_empty()).map(|it| self.switch_storage(it, run, order));
         if let Some(Err(why)) = &switched {
-            run.fault = why.stored();
+            run.fault = self.as_fault(why.clone());
         }
         let (storage, node, failed_move) = match (&container, switched) {
             (Some(before), Some(Ok(()))) => (&before.spec.storage, before.home, 0),

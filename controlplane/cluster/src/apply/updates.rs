@@ -15,6 +15,7 @@ use crate::model::container::{Container, Placement, Unplaced};
 use crate::model::ids::{ContainerId, NodeId, Revision};
 use crate::model::node::{Intent, Node};
 use crate::model::planned_work::DrainOptions;
+use crate::model::reason::StoredReason;
 use crate::model::update::{NodeUpdate, Update, UpdateCommand, UpdateOptions, UpdateStatus, UpdateStep};
 use crate::query::updates::{awaits_retry, container_fault, dependencies, held_on, is_in_repair, unproven, watched};
 use crate::state::Claim;
@@ -30,7 +31,7 @@ impl Step<'_> {
                 self.advance_update(update, from, *to)?;
             }
             UpdateCommand::Fail { node, entered, fault, output } => {
-                valid::reason(fault)?;
+                valid::stored_reason(fault)?;
                 let (update, mut failed) = (update()?, self.step_of(*node, *entered, output)?);
                 if let Ok(mut node) = self.node(*node)
                     && failed.step == UpdateStep::Rebooting
@@ -40,9 +41,9 @@ impl Step<'_> {
                 }
                 self.restore_intent(&mut failed);
                 self.enter(failed, UpdateStep::Failed);
-                self.events.push(Event::Planned(PlannedEvent::UpdateFailed { node: *node, fault: Arc::clone(fault) }));
+                self.events.push(Event::Planned(PlannedEvent::UpdateFailed { node: *node, fault: fault.clone() }));
                 let (status, since) = (UpdateStatus::Failed, self.state.clock());
-                self.state.set_update(Update { status, since, fault: Arc::clone(fault), ..update });
+                self.state.set_update(Update { status, since, fault: fault.clone(), ..update });
             }
             UpdateCommand::Pause => match update()? {
                 Update { status: UpdateStatus::Failed, .. } => return Err(wrong_state("the update has failed")),
@@ -91,9 +92,12 @@ impl Step<'_> {
                 .set_node_update(node, Some(NodeUpdate { node, step, entered, output, boot, intent, had, usable }));
         }
         let (begun, now, status) = (self.index, self.state.clock(), UpdateStatus::Running);
-        let (fault, unwell) = (Arc::default(), self.unwell());
+        let (fault, unwell) = (StoredReason::default(), self.unwell());
         self.state.set_update(Update { begun, begun_at: now, options, status, since: now, fault, unwell });
-        let text = format!("of {} nodes has begun", self.state.updates().nodes.len()).replace(" 1 nodes", " 1 node");
+        let text = match self.state.updates().nodes.len() {
+            1 => "of 1 node has begun".to_owned(),
+            count => format!("of {count} nodes has begun"),
+        };
         let warning = crate::query::updates::majority_warning(self.state).filter(|_| self.state.has_level(READINESS));
         let text = warning.into_iter().fold(text, |text, warning| format!("{text}; {warning}"));
         self.events.push(Event::Planned(PlannedEvent::UpdateChanged { text: text.into() }));
@@ -282,7 +286,7 @@ impl Step<'_> {
             let unwell = self.unwell().iter().copied().filter(|id| !is_victim(id)).collect();
             (update.since, update.unwell) = (self.state.clock(), unwell);
         }
-        self.set_status(Update { fault: Arc::default(), ..update }, UpdateStatus::Running, "goes on");
+        self.set_status(Update { fault: StoredReason::default(), ..update }, UpdateStatus::Running, "goes on");
         Ok(())
     }
 

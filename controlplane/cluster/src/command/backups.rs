@@ -7,6 +7,7 @@ use crate::model::backup::{Backup, Repository, Schedule, Subject, Work};
 use crate::model::container::ContainerSpec;
 use crate::model::ids::{DiskId, Epoch, Name, NodeId};
 use crate::model::job::Job;
+use crate::model::reason::StoredReason;
 
 /// A command of the log about backups. `losses` names the attempt, so that a late command changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +36,7 @@ pub enum BackupCommand {
     Lose {
         run: u64,
         losses: u32,
-        reason: Arc<str>,
+        reason: StoredReason,
     },
     End(Box<RunEnd>),
     Cancel {
@@ -61,7 +62,7 @@ pub struct RunEnd {
     pub run: u64,
     pub losses: u32,
     /// Empty if it has succeeded.
-    pub fault: Arc<str>,
+    pub fault: StoredReason,
     /// `apply` sets its time.
     pub made: Option<Backup>,
     /// The shared disks that a container's backup holds.
@@ -69,7 +70,7 @@ pub struct RunEnd {
     pub has_pruned: bool,
     pub has_checked: bool,
     /// A note on what the result does not cover.
-    pub note: Arc<str>,
+    pub note: StoredReason,
     /// The fault is only the lock of another program.
     pub is_busy: bool,
     pub corrections: Vec<Correction>,
@@ -92,7 +93,7 @@ pub struct Creation {
     /// The run that verifies a backup with it.
     pub run: Option<u64>,
     /// A note on what that verification does not cover.
-    pub note: Arc<str>,
+    pub note: StoredReason,
     /// The files that it adopts, on a mirror.
     pub copy: Option<crate::ForeignCopy>,
 }

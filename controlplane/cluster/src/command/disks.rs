@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::model::disk::{DiskFinding, DiskOperation, DiskSpec};
 use crate::model::ids::{ContainerId, Epoch, Incarnation, Name, NodeId};
+use crate::model::reason::StoredReason;
 
 /// A command of the log about one disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,13 +35,13 @@ pub enum DiskCommand {
         after: u64,
         container: ContainerId,
         epoch: Epoch,
-        reason: Arc<str>,
+        reason: StoredReason,
     },
     /// Makes the holder of reservation `number` let go, so that `to` gets the disk.
     HandOver {
         number: u64,
         to: ContainerId,
-        reason: Arc<str>,
+        reason: StoredReason,
     },
     /// The holder of reservation `number` has not let go in time, and its node may not be fenced for that.
     Block {

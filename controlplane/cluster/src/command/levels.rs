@@ -1,6 +1,8 @@
 //! The feature level of every command of the log. Each names all its fields, so that a new one does not compile without a level.
 
-use crate::command::{BackupCommand, Command, Creation, GroupCommand, MirrorCommand, Reported, RunEnd};
+use crate::command::{
+    BackupCommand, Command, Creation, DiskCommand, GroupCommand, MirrorCommand, Reported, RunEnd, ServiceCommand,
+};
 use crate::level::{
     ACCESS, BACKUPS, BUDGETS, CAPACITY, DEFAULTS, FIRST, GROUPS, Level, MIGRATION, READINESS, REHEARSALS, SYSTEM,
     TEMPLATE_REPLICATION, TEMPLATES, WAYS_BACK, newest,
@@ -10,11 +12,44 @@ use crate::model::levels::backups::{is_of_ways_back, of_target, since};
 use crate::model::levels::rules::of_addresses;
 use crate::model::mirror::{CopyState, MirrorAsk};
 use crate::model::network::NetworkCommand;
+use crate::model::reason::StoredReason;
+use crate::model::rebalancing::RebalanceCommand;
 use crate::model::repairs::RepairCommand;
 use crate::model::template::TemplateDefaults;
+use crate::model::update::UpdateCommand;
 
 impl Level for Command {
     fn level(&self) -> u32 {
+        let is_typed = |reason: &&StoredReason| reason.sentence().is_none();
+        let of_reasons = newest([(crate::level::REASONS, self.reasons().iter().any(is_typed))]);
+        self.level_without_reasons().max(of_reasons)
+    }
+}
+
+impl Command {
+    fn reasons(&self) -> Vec<&StoredReason> {
+        match self {
+            Command::AbortHandover { reason, .. }
+            | Command::Disk {
+                command: DiskCommand::Grant { reason, .. } | DiskCommand::HandOver { reason, .. }, ..
+            }
+            | Command::Backup(BackupCommand::Lose { reason, .. })
+            | Command::Rebalance(RebalanceCommand::End { outcome: reason })
+            | Command::Update(UpdateCommand::Fail { fault: reason, .. }) => vec![reason],
+            Command::Backup(BackupCommand::End(end)) => vec![&end.fault, &end.note],
+            Command::Backup(BackupCommand::Create(creation)) => vec![&creation.note],
+            Command::Service { command: ServiceCommand::StageTable { backends, .. }, .. } => {
+                backends.iter().filter_map(|backend| backend.out.as_ref()).collect()
+            }
+            Command::Assign { decision, .. }
+            | Command::RecordUnplaceable { decision, .. }
+            | Command::BeginHandover { decision, .. }
+            | Command::Group(GroupCommand::Place { decision, .. }) => decision.reasons().collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    fn level_without_reasons(&self) -> u32 {
         match self {
             Command::Settle | Command::ReleaseBrake => FIRST,
             Command::RaiseLevel { level } => *level,

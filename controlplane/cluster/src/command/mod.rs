@@ -8,6 +8,7 @@ mod disks;
 mod notifications;
 mod mirrors;
 mod outcome;
+mod refusal_text;
 mod drains_and_groups;
 mod levels;
 pub mod reduced;
@@ -30,6 +31,7 @@ use crate::model::lease::LeaseTerms;
 use crate::model::live::{MoveMethod, Receiver};
 use crate::model::network::NetworkPlan;
 use crate::model::node::{NodeFacts, Role};
+use crate::model::reason::StoredReason;
 use crate::model::report::NodeReport;
 use crate::model::resources::Resources;
 use crate::model::storage::StorageKind;
@@ -44,10 +46,9 @@ pub use drains_and_groups::{GroupCommand, WorkCommand};
 pub use mirrors::MirrorCommand;
 pub use notifications::NotificationCommand;
 pub use outcome::{Applied, Done, Kind, Outcome, Rejected};
+pub use refusal_text::RefusalText;
+pub(crate) use refusal_text::{about_time, reworded};
 pub use services::ServiceCommand;
-
-/// The reason of an `AbortHandover` whose target never got ready. `apply` compares it, so the words must stay.
-pub const TARGET_WAS_LATE: &str = "the target node was not ready in time";
 
 /// One normal entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -258,7 +259,7 @@ pub enum Command {
     AbortHandover {
         container: ContainerId,
         epoch: Epoch,
-        reason: Arc<str>,
+        reason: StoredReason,
     },
     /// The handover budget is spent, and the source may not be fenced for it.
     BlockHandover {

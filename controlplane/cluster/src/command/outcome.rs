@@ -3,11 +3,12 @@
 use std::fmt;
 use std::sync::Arc;
 
+use super::RefusalText;
 use crate::event::Event;
 use crate::model::digest::StableHash;
 use crate::model::ids::{ContainerId, Epoch, Incarnation, MemberId, NodeId, Revision};
 use crate::model::names::{Ids, Names, Tell};
-use crate::model::stored_texts::plain_words;
+use crate::model::reason::{Wording, Words as _};
 
 /// The outcome of an entry. The same on every member, and remembered under the request id.
 pub type Outcome = Result<Done, Rejected>;
@@ -40,7 +41,7 @@ pub struct Applied {
 }
 
 /// A refused command. Plain data, the same on every member, with a stable reason code and the field in question.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, StableHash)]
+#[derive(Clone, Debug, PartialEq, Eq, StableHash)]
 pub enum Rejected {
     NotFound {
         kind: Kind,
@@ -53,11 +54,11 @@ pub enum Rejected {
     },
     Invalid {
         field: &'static str,
-        problem: Arc<str>,
+        problem: RefusalText,
     },
     /// The command does not fit the current state.
     WrongState {
-        problem: Arc<str>,
+        problem: RefusalText,
     },
     InUse {
         kind: Kind,
@@ -83,12 +84,12 @@ pub enum Rejected {
     /// This kind of proof is not enough for a node of this class, or needs an open fencing first.
     NotProof {
         node: NodeId,
-        problem: Arc<str>,
+        problem: RefusalText,
     },
     Infeasible {
         container: ContainerId,
         node: NodeId,
-        reason: Arc<str>,
+        reason: RefusalText,
     },
     RequestExpired,
     /// The object has changed since the revision that the request names.
@@ -148,8 +149,8 @@ impl Tell for Rejected {
             Rejected::NameTaken { kind, name, holder } => {
                 write!(f, "{kind} {name} exists already ({holder}); choose another name")
             }
-            Rejected::Invalid { field, problem } => write!(f, "{field}: {}", plain_words(problem)),
-            Rejected::WrongState { problem } => f.write_str(&plain_words(problem)),
+            Rejected::Invalid { field, problem } => write!(f, "{field}: {problem}"),
+            Rejected::WrongState { problem } => f.write_str(problem),
             Rejected::Conflict { problem } => f.write_str(problem),
             Rejected::InUse { kind, what, by } => write!(f, "{kind} {what} is in use by {by}"),
             Rejected::StaleIncarnation { node, given, current } => {
@@ -162,10 +163,10 @@ impl Tell for Rejected {
                 let node = names.node_name(*node);
                 write!(f, "{node}: incarnation {old} must be fenced before a new one; wait for its fencing proof")
             }
-            Rejected::NotProof { node, problem } => write!(f, "{}: {}", names.node_name(*node), plain_words(problem)),
+            Rejected::NotProof { node, problem } => write!(f, "{}: {problem}", names.node_name(*node)),
             Rejected::Infeasible { container, node, reason } => {
                 let (container, node) = (names.container_name(*container), names.node_name(*node));
-                write!(f, "{container} cannot run on {node}: {}", plain_words(reason))
+                write!(f, "{container} cannot run on {node}: {reason}")
             }
             Rejected::RequestExpired => f.write_str(
                 "the request is too old: its outcome is no longer remembered. Look at the object to see whether it took \
@@ -184,17 +185,18 @@ impl fmt::Display for Rejected {
 impl std::error::Error for Rejected {}
 
 impl Rejected {
-    /// Returns the text for the fault of a run. That is hashed, so it is not put into plain words.
-    pub(crate) fn stored(&self) -> std::sync::Arc<str> {
-        match self {
-            Rejected::Invalid { field, problem } => format!("{field}: {problem}").into(),
-            Rejected::WrongState { problem } => (**problem).into(),
-            _ => self.to_string().into(),
+    /// Returns it with its words in this wording only, as it is remembered.
+    pub(crate) fn in_wording(mut self, wording: Wording) -> Rejected {
+        if let Rejected::Invalid { problem: text, .. }
+        | Rejected::WrongState { problem: text }
+        | Rejected::NotProof { problem: text, .. }
+        | Rejected::Infeasible { reason: text, .. } = &mut self
+        {
+            *text = text.words(wording).into();
         }
+        self
     }
-}
 
-impl Rejected {
     /// Returns the stable word for programs, in kebab case.
     pub fn code(&self) -> &'static str {
         match self {

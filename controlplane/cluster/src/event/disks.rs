@@ -9,6 +9,7 @@ use crate::model::digest::StableHash;
 use crate::model::disk::DiskOperation;
 use crate::model::ids::{ContainerId, Name, NodeId};
 use crate::model::names::{Names, Tell};
+use crate::model::reason::Reason;
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub enum DiskEvent {
@@ -30,14 +31,14 @@ pub enum DiskEvent {
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub enum MemberEvent {
-    Granted { reason: Arc<str> },
+    Granted { reason: Arc<Reason> },
     Held,
-    Releasing { reason: Arc<str>, ends_container: bool },
+    Releasing { reason: Arc<Reason>, ends_container: bool },
     Blocked,
-    Released { reason: Arc<str> },
+    Released { reason: Arc<Reason> },
     Failed { fault: Arc<str> },
     JobBegun { operation: DiskOperation, snapshot: Name },
-    JobOver { operation: DiskOperation, snapshot: Name, fault: Option<Arc<str>> },
+    JobOver { operation: DiskOperation, snapshot: Name, fault: Option<Arc<Reason>> },
 }
 
 impl DiskEvent {

@@ -10,6 +10,7 @@ use crate::model::digest::StableHash;
 use crate::model::ids::{ContainerId, Name, NodeId};
 use crate::model::names::{Names, Tell};
 use crate::model::planned_work::AtDeadline;
+use crate::model::reason::StoredReason;
 use crate::model::time::Span;
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
@@ -67,7 +68,7 @@ pub enum PlannedEvent {
     },
     RebalanceBegun,
     RebalanceEnded {
-        outcome: Arc<str>,
+        outcome: StoredReason,
     },
     /// An update has begun, or has another status.
     UpdateChanged {
@@ -79,7 +80,7 @@ pub enum PlannedEvent {
     },
     UpdateFailed {
         node: NodeId,
-        fault: Arc<str>,
+        fault: StoredReason,
     },
 }
 

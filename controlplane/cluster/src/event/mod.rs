@@ -25,7 +25,8 @@ use crate::model::digest::StableHash;
 use crate::model::fence::{FenceCause, FencingClass, Proof};
 use crate::model::ids::{BootId, ContainerId, Epoch, Incarnation, MemberId, Name, NodeId};
 use crate::model::job::Job;
-use crate::model::node::Role;
+use crate::model::node::{Intent, Role};
+use crate::model::reason::Reason;
 use crate::model::time::Span;
 
 pub use backups::{BackupEvent, BackupNews};
@@ -122,7 +123,7 @@ pub enum Event {
     NodeIntentChanged {
         node: NodeId,
         name: Name,
-        intent: Arc<str>,
+        intent: Intent,
     },
     NodeDrained {
         node: NodeId,
@@ -259,7 +260,7 @@ pub enum Event {
     ContainerHeld {
         container: ContainerId,
         name: Name,
-        reason: Arc<str>,
+        reason: Arc<Reason>,
     },
     ContainerDeleted {
         container: ContainerId,
@@ -292,7 +293,7 @@ pub enum Event {
         container: ContainerId,
         name: Name,
         epoch: Epoch,
-        reason: Arc<str>,
+        reason: Arc<Reason>,
     },
     HandoverBlocked {
         container: ContainerId,
@@ -328,7 +329,7 @@ pub enum Event {
         container: ContainerId,
         name: Name,
         on: NodeId,
-        reason: Arc<str>,
+        reason: Arc<Reason>,
     },
     ContainerBudgetReset {
         container: ContainerId,
@@ -389,7 +390,7 @@ pub enum Event {
         container: ContainerId,
         name: Name,
         job: Arc<Job>,
-        reason: Arc<str>,
+        reason: Arc<Reason>,
     },
 
     /// One of several addresses of a member.
@@ -442,7 +443,7 @@ pub enum Event {
         container: ContainerId,
         name: Name,
         epoch: Epoch,
-        reason: Arc<str>,
+        reason: Arc<Reason>,
     },
     MemoryResumed {
         container: ContainerId,
@@ -455,7 +456,7 @@ pub enum Event {
         container: ContainerId,
         name: Name,
         epoch: Epoch,
-        reason: Arc<str>,
+        reason: Arc<Reason>,
     },
     Service {
         service: Name,

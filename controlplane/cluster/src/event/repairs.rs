@@ -20,6 +20,8 @@ pub enum RepairNews {
     Discarded,
     OutOfMemory,
     Requested,
+    /// A call that has no command of its own, such as `exec`.
+    Called,
     ChecksHeld,
     ChecksResumed,
     StateLost,
@@ -33,7 +35,7 @@ impl RepairEvent {
             RepairNews::Undeleted => "container-undeleted",
             RepairNews::Discarded => "leftover-discarded",
             RepairNews::OutOfMemory => "container-out-of-memory",
-            RepairNews::Requested => "requested",
+            RepairNews::Requested | RepairNews::Called => "requested",
             RepairNews::ChecksHeld => "container-checks-held",
             RepairNews::ChecksResumed => "container-checks-resumed",
             RepairNews::StateLost => "network-state-lost",

@@ -9,6 +9,7 @@ use crate::model::digest::StableHash;
 use crate::model::ids::{ContainerId, Name, NodeId};
 use crate::model::names::{Names, Tell};
 use crate::model::network::Address;
+use crate::model::reason::Reason;
 use crate::model::service::MemberOf;
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
@@ -20,7 +21,7 @@ pub enum ServiceEvent {
     AddressFailed { address: Address, on: NodeId, fault: Arc<str> },
     MemberChanged { container: ContainerId, name: Name, part: Option<MemberOf> },
     MemberIn { container: ContainerId, name: Name },
-    MemberOut { container: ContainerId, name: Name, reason: Arc<str> },
+    MemberOut { container: ContainerId, name: Name, reason: Arc<Reason> },
 }
 
 impl ServiceEvent {

@@ -1,7 +1,8 @@
 //! The kind of each event, and the node and container that it is about.
 
-use super::Event;
+use super::{Event, PlannedEvent, RepairEvent, RepairNews};
 use crate::model::ids::{ContainerId, NodeId};
+use crate::model::reason::Reason;
 
 impl Event {
     /// Returns the epoch of the container that the event is about.
@@ -24,6 +25,32 @@ impl Event {
             | MemoryResumed { epoch, .. }
             | MemoryLost { epoch, .. }
             | HandoverBlocked { epoch, .. } => Some(*epoch),
+            _ => None,
+        }
+    }
+
+    /// Returns the stable word that tells events of one kind apart; empty for most kinds.
+    pub fn detail(&self) -> &'static str {
+        match self {
+            Event::NodeIntentChanged { intent, .. } => intent.word(),
+            Event::Planned(PlannedEvent::RebalanceEnded { outcome }) if outcome.is(&Reason::Aborted) => "aborted",
+            Event::Planned(PlannedEvent::RebalanceEnded { .. }) => "done",
+            Event::Repair(RepairEvent { what: RepairNews::Called, .. }) => "call",
+            Event::Repair(RepairEvent { what: RepairNews::Requested, .. }) => "change",
+            _ => "",
+        }
+    }
+
+    /// Returns why a container is held or given up, or why its job or its move has failed.
+    pub fn reason(&self) -> Option<&Reason> {
+        use Event::*;
+        match self {
+            ContainerHeld { reason, .. }
+            | ContainerGivenUp { reason, .. }
+            | JobFailed { reason, .. }
+            | HandoverAborted { reason, .. }
+            | MovesByRestart { reason, .. }
+            | MemoryLost { reason, .. } => Some(reason),
             _ => None,
         }
     }

@@ -16,21 +16,20 @@ mod notifications;
 mod syncs;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod dhcp_tests;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-pub use task::{Failure, LeasePurpose, LeaseRequest, Observations, Reply, Subject, Task, TaskResult};
 use turn::{Ended, Entry, Loop, Turn};
-pub use updates::next_of_update;
 
-use crate::model::alarm::{Alarm, AlarmKind};
+use crate::model::alarm::{Alarm, AlarmKind, AlarmText};
 use crate::model::ids::Revision;
 use crate::model::names::Tell as _;
 use crate::model::time::{Span, WallTime};
 use crate::state::State;
+
+pub use task::{Failure, LeasePurpose, LeaseRequest, Observations, Reply, Subject, Task, TaskResult};
+pub use updates::next_of_update;
 
 /// Number of failures in a row that raise an alarm. Fewer come from commands that another has overtaken.
 const FAILURES_FOR_ALARM: u32 = 3;
@@ -220,8 +219,10 @@ pub fn alarms(state: &State, hindrances: &BTreeMap<Subject, Hindrance>) -> Vec<A
     alarming
         .map(|(subject, hindrance)| {
             let what = subject.told(state).to_string();
-            AlarmKind::LEADER_TASK_FAILED
-                .about(what.replace(' ', "-"), format!("the leader cannot {what}: {}", hindrance.reason))
+            AlarmKind::LEADER_TASK_FAILED.about(
+                what.replace(' ', "-"),
+                AlarmText::new(format!("the leader cannot {what}")).because(&hindrance.reason),
+            )
         })
         .collect()
 }

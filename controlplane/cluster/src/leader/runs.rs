@@ -9,6 +9,7 @@ use super::task::{Failure, Reply, Subject, Task};
 use super::turn::{Ended, Loop, Turn, by_size};
 use crate::command::{BackupCommand, Command};
 use crate::model::ids::NodeId;
+use crate::model::reason::Reason;
 use crate::model::time::{Span, WallTime};
 use crate::query::backups;
 use crate::query::updates::one_line;
@@ -47,10 +48,10 @@ impl Loop for Runs {
         self.stuck_since.retain(|run, _| stuck.contains_key(run));
         for (number, reason) in &stuck {
             if now.since(*self.stuck_since.entry(*number).or_insert(now)) > STUCK_MAX {
-                commands.extend(runs.get(number).map(|run| (*number, run.ending(reason.as_str()))));
+                commands.extend(runs.get(number).map(|run| (*number, run.failing(state, reason))));
             }
         }
-        turn.waits.extend(queued.into_iter().chain(stuck).map(|(run, reason)| (Subject::Run(run), reason)));
+        turn.waits.extend(queued.into_iter().chain(stuck).map(|(run, reason)| (Subject::Run(run), reason.to_string())));
         let mut has_proposed = false;
         for (run, command) in commands {
             has_proposed |= turn.propose(Subject::Run(run), command);
@@ -79,8 +80,8 @@ impl Loop for Runs {
             (Task::Propose(command), Err(Failure::Refused(reason))) if !planted!("refusal-starves-its-loop") => {
                 let run = state.backups().runs.get(number)?;
                 let fault = match command {
-                    Command::SetDesired { .. } => format!("the restored copy may not start: {reason}"),
-                    _ => reason.clone(),
+                    Command::SetDesired { .. } => Reason::CopyMayNotStart { refusal: one_line(reason) },
+                    _ => Reason::reported(reason),
                 };
                 let is_final = match subject {
                     Subject::Attempt { losses, .. } => run.losses == *losses,
@@ -88,7 +89,7 @@ impl Loop for Runs {
                 };
                 let is_ending = matches!(command, Command::Backup(BackupCommand::End(end)) if !end.fault.is_empty());
                 // A refused end is repeated once, with a reason that is sure to be valid.
-                (is_final && (!is_ending || failures == 1)).then(|| run.ending(one_line(&fault)))
+                (is_final && (!is_ending || failures == 1)).then(|| run.failing(state, &fault))
             }
             _ => None,
         }

@@ -36,7 +36,7 @@ impl Observations for Seen {
     }
     fn alarms(&self, _: &State) -> Vec<Alarm> {
         assert!(!self.0, "a bug");
-        vec![AlarmKind::NODE_DOWN.about("node-1", "node-1 is down")]
+        vec![AlarmKind::NODE_DOWN.about("node-1", crate::AlarmText::new("node-1 is down"))]
     }
 }
 
@@ -65,7 +65,7 @@ fn refusing(seen: &Seen) -> (usize, Vec<String>) {
         }
         story.pass(Span::seconds(1));
     }
-    (pings, alarms(&story.state, &loops.hindrances()).into_iter().map(|alarm| alarm.text).collect())
+    (pings, alarms(&story.state, &loops.hindrances()).into_iter().map(|alarm| alarm.text.to_string()).collect())
 }
 
 #[test]

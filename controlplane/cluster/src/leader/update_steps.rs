@@ -11,13 +11,14 @@ use crate::model::ids::{BootId, Name, NodeId, Revision};
 use crate::model::mirror::{Mirror, MirrorCopy};
 use crate::model::names::Names as _;
 use crate::model::node::{Intent, Node};
+use crate::model::reason::Reason;
 use crate::model::time::{Span, WallTime};
 use crate::model::update::{NodeUpdate, Update, UpdateCommand, UpdateStatus, UpdateStep};
 use crate::planner::{drain_blockers, kept_down, next_return, node_failures};
 use crate::query::failures::unused_failover;
 use crate::query::readiness::rechecks;
 use crate::query::updates::{
-    container_fault, dependencies, is_draining, is_held, is_in_repair, is_tried_again, one_line, unproven, watched,
+    container_fault, dependencies, is_draining, is_held, is_in_repair, is_tried_again, unproven, watched,
 };
 use crate::state::State;
 
@@ -93,7 +94,7 @@ pub fn next(state: &State, view: &LeaderView, now: WallTime) -> Option<Next> {
             if !matches!(part.step, UpdateStep::Program | UpdateStep::Rebooting)
                 && let Some(fault) = damage(state, update) =>
         {
-            fail(part, fault)
+            fail(state, part, fault)
         }
         Some(node) => match step(state, update, part, node, view, now) {
             Next::Propose(_) if part.step == UpdateStep::Waiting && leads(part) => Next::HandOverLeadership,
@@ -104,13 +105,14 @@ pub fn next(state: &State, view: &LeaderView, now: WallTime) -> Option<Next> {
         return Some(next);
     }
     if let Some(container) = needs_the_node(state, update, part, now) {
-        let (name, node) = (&container.spec.name, state.node_name(part.node));
-        return Some(fail(part, format!("{name} is down, and only {node} can take it")));
+        let (container, node) = (container.spec.name.clone(), state.node_name(part.node));
+        return Some(fail(state, part, Reason::NeedsNode { container, node }));
     }
     if update.since.is_within(update.options.step_max, now) {
         return Some(next);
     }
-    Some(fail(part, format!("after {} it still waits for {}", update.options.step_max, next.awaited(state))))
+    let awaited = Reason::reported(&next.awaited(state)).into();
+    Some(fail(state, part, Reason::StepOverdue { limit: update.options.step_max, awaited }))
 }
 
 /// Returns the program or reboot that was under way when the cluster was told to shut down, which waits for it.
@@ -173,13 +175,13 @@ fn step(state: &State, update: &Update, part: &NodeUpdate, node: &Node, view: &L
 fn drain(state: &State, update: &Update, part: &NodeUpdate, node: &Node, now: WallTime) -> Option<Next> {
     let (name, left) = (&node.name, state.claim_count(node.id));
     if matches!(node.intent, Intent::Schedulable | Intent::Cordoned) {
-        return Some(fail(part, format!("an operator has ended the drain of {name}")));
+        return Some(fail(state, part, Reason::DrainEnded { node: name.clone() }));
     }
     let blockers: Vec<_> =
         drain_blockers(&state.at(now), node.id).into_iter().filter(|it| !it.remedy.is_empty()).collect();
     match blockers.first() {
         _ if left == 0 => None,
-        Some(first) if blockers.iter().all(|it| it.awaits_sibling()) => {
+        Some(first) if blockers.iter().all(|it| it.awaits_sibling) => {
             Some(Next::Wait(format!("the drain of {name}: {}", first.text)))
         }
         Some(_)
@@ -187,10 +189,10 @@ fn drain(state: &State, update: &Update, part: &NodeUpdate, node: &Node, now: Wa
         {
             None
         }
-        Some(first) if blockers.len() >= left && !update.since.is_within(BLOCKED_FOR, now) => Some(fail(
-            part,
-            format!("{} cannot leave: {}; `--stop-blocked` stops it for the reboot", first.container, first.text),
-        )),
+        Some(first) if blockers.len() >= left && !update.since.is_within(BLOCKED_FOR, now) => {
+            let blocker = Reason::reported(&first.text).into();
+            Some(fail(state, part, Reason::CannotLeave { container: first.container.clone(), blocker }))
+        }
         _ => Some(Next::Wait(format!("the drain of {name}, which has {left} left"))),
     }
 }
@@ -223,19 +225,17 @@ fn unsettled(state: &State, update: &Update, view: &LeaderView, now: WallTime) -
 }
 
 /// Returns harm that no wait repairs. A container that has left an updated node is well only until the others are updated.
-fn damage(state: &State, update: &Update) -> Option<String> {
+fn damage(state: &State, update: &Update) -> Option<Reason> {
     let is_updated = |node| state.updates().nodes.get(&node).is_some_and(|it| it.step != UpdateStep::Waiting);
     watched(state, update).find_map(|container| {
         let name = &container.spec.name;
         let is_retried = container.wants_place() && container.is_due(state.clock());
-        let what = if is_held(container) && !is_retried {
-            "is held".to_owned()
-        } else {
-            let failure = node_failures(state, container)
-                .find(|it| is_updated(it.node) && !planted!("update-ignores-failovers"))?;
-            format!("has failed on {} after the update program", state.node_name(failure.node))
-        };
-        Some(format!("{name} {what}; see `quoratectl events --container {name}`"))
+        if is_held(container) && !is_retried {
+            return Some(Reason::HeldInUpdate { container: name.clone() });
+        }
+        let failure =
+            node_failures(state, container).find(|it| is_updated(it.node) && !planted!("update-ignores-failovers"))?;
+        Some(Reason::FailedInUpdate { container: name.clone(), node: state.node_name(failure.node) })
     })
 }
 
@@ -267,7 +267,12 @@ pub fn after_program(state: &State, node: NodeId, run: Revision, end: &ProgramEn
     let start = end.output.ceil_char_boundary(end.output.len().saturating_sub(NodeUpdate::OUTPUT_MAX));
     let output = Some(end.output[start..].into());
     if !end.fault.is_empty() {
-        return UpdateCommand::Fail { node, entered: run, fault: one_line(&end.fault), output };
+        return UpdateCommand::Fail {
+            node,
+            entered: run,
+            fault: state.storable(&Reason::reported(&end.fault)),
+            output,
+        };
     }
     let reboots = end.is_reboot_due || state.updates().current.as_ref().is_some_and(|it| it.options.always_reboot);
     let to = if reboots { UpdateStep::Draining } else { UpdateStep::Settling };
@@ -278,6 +283,11 @@ fn advance(part: &NodeUpdate, to: UpdateStep) -> Next {
     Next::Propose(UpdateCommand::Advance { node: part.node, entered: part.entered, to, output: None })
 }
 
-fn fail(part: &NodeUpdate, fault: String) -> Next {
-    Next::Propose(UpdateCommand::Fail { node: part.node, entered: part.entered, fault: one_line(&fault), output: None })
+fn fail(state: &State, part: &NodeUpdate, fault: Reason) -> Next {
+    Next::Propose(UpdateCommand::Fail {
+        node: part.node,
+        entered: part.entered,
+        fault: state.storable(&fault),
+        output: None,
+    })
 }

@@ -6,6 +6,7 @@ use super::update_steps;
 use crate::command::Command;
 use crate::leader::update_steps::{LeaderView, Next};
 use crate::model::ids::{MemberId, Revision};
+use crate::model::reason::Reason;
 use crate::model::time::{Span, WallTime};
 use crate::model::update::UpdateCommand;
 use crate::query::updates;
@@ -55,9 +56,12 @@ impl Loop for Updates {
         };
         Some(Command::Update(match ended.result {
             Ok(Reply::ProgramEnded(end)) => update_steps::after_program(ended.state, node, entered, end),
-            Err(Failure::Refused(reason)) => {
-                UpdateCommand::Fail { node, entered, fault: updates::one_line(reason), output: None }
-            }
+            Err(Failure::Refused(reason)) => UpdateCommand::Fail {
+                node,
+                entered,
+                fault: ended.state.storable(&Reason::reported(reason)),
+                output: None,
+            },
             Ok(_) | Err(Failure::Unanswered(_)) => return None,
         }))
     }

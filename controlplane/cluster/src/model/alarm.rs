@@ -100,7 +100,104 @@ pub struct Alarm {
     pub kind: AlarmKind,
     /// `KIND/SUBJECT`, or only the kind for an alarm about the whole cluster or about all that a list leaves out.
     pub id: String,
-    pub text: String,
+    pub text: AlarmText,
+}
+
+/// The words of an alarm, in parts. Pages, notifications and checks each show the parts that they have room for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AlarmText {
+    title: String,
+    parts: Vec<(Part, String)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Part {
+    Cause,
+    Aside,
+    Next,
+}
+
+impl AlarmText {
+    /// `title` says what is wrong.
+    pub fn new(title: impl fmt::Display) -> AlarmText {
+        AlarmText { title: title.to_string(), parts: Vec::new() }
+    }
+
+    pub fn because(self, cause: impl fmt::Display) -> AlarmText {
+        self.with(Part::Cause, cause)
+    }
+
+    /// Adds facts in brackets.
+    pub fn aside(self, facts: impl fmt::Display) -> AlarmText {
+        self.with(Part::Aside, facts)
+    }
+
+    /// Adds what follows, or what to do.
+    pub fn then(self, next: impl fmt::Display) -> AlarmText {
+        self.with(Part::Next, next)
+    }
+
+    /// Adds each of `next` as [`AlarmText::then`] does.
+    pub fn then_all(self, next: impl IntoIterator<Item = impl fmt::Display>) -> AlarmText {
+        next.into_iter().fold(self, AlarmText::then)
+    }
+
+    /// Puts the subject before a title that begins with its verb.
+    pub fn said_of(self, subject: impl fmt::Display) -> AlarmText {
+        AlarmText { title: format!("{subject} {}", self.title), ..self }
+    }
+
+    pub fn title(&self) -> &str {
+        &self.title
+    }
+
+    /// Returns all but the title.
+    pub fn detail(&self) -> String {
+        joined("", &self.parts)
+    }
+
+    /// Returns all that comes before the first cause, which may be long.
+    pub fn summary(&self) -> String {
+        joined(&self.title, self.split_at_first(Part::Cause).0)
+    }
+
+    /// Returns what is wrong, and what to do.
+    pub fn fault_and_remedy(&self) -> (String, String) {
+        let (fault, remedy) = self.split_at_first(Part::Next);
+        (joined(&self.title, fault), joined("", remedy))
+    }
+
+    fn with(mut self, part: Part, text: impl fmt::Display) -> AlarmText {
+        self.parts.push((part, text.to_string()));
+        self
+    }
+
+    fn split_at_first(&self, wanted: Part) -> (&Parts, &Parts) {
+        let first = self.parts.iter().position(|(part, _)| *part == wanted);
+        self.parts.split_at(first.unwrap_or(self.parts.len()))
+    }
+}
+
+type Parts = [(Part, String)];
+
+fn joined(start: &str, parts: &Parts) -> String {
+    let mut line = start.to_owned();
+    for (part, text) in parts {
+        let (separator, open, close) = match part {
+            Part::Cause => (": ", "", ""),
+            Part::Aside => (" ", "(", ")"),
+            Part::Next => ("; ", "", ""),
+        };
+        let separator = if line.is_empty() { "" } else { separator };
+        line.extend([separator, open, text, close]);
+    }
+    line
+}
+
+impl fmt::Display for AlarmText {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&joined(&self.title, &self.parts))
+    }
 }
 
 impl AlarmKind {
@@ -109,11 +206,25 @@ impl AlarmKind {
         AlarmKind::ALL.iter().position(|kind| *kind == self)
     }
 
-    pub fn about(self, subject: impl fmt::Display, text: impl Into<String>) -> Alarm {
-        Alarm { kind: self, id: format!("{}/{subject}", self.name), text: text.into() }
+    pub fn about(self, subject: impl fmt::Display, text: AlarmText) -> Alarm {
+        Alarm { kind: self, id: format!("{}/{subject}", self.name), text }
     }
 
-    pub fn in_general(self, text: impl Into<String>) -> Alarm {
-        Alarm { kind: self, id: self.name.to_owned(), text: text.into() }
+    pub fn in_general(self, text: AlarmText) -> Alarm {
+        Alarm { kind: self, id: self.name.to_owned(), text }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn punctuation_inside_a_part_divides_nothing() {
+        let text = AlarmText::new("db; old: copy is lost").aside("on n2: stale").because("a: b; c").then("wait");
+        assert_eq!(text.to_string(), "db; old: copy is lost (on n2: stale): a: b; c; wait");
+        assert_eq!((text.title(), &*text.detail()), ("db; old: copy is lost", "(on n2: stale): a: b; c; wait"));
+        assert_eq!(text.summary(), "db; old: copy is lost (on n2: stale)");
+        assert_eq!(text.fault_and_remedy().1, "wait");
     }
 }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::ids::{ContainerId, DiskId, Epoch, Name, NodeId, Revision};
 use super::time::{Span, WallTime};
 use crate::model::digest::{StableHash, Stream};
+use crate::model::reason::StoredReason;
 
 /// Maximum number of targets. Each has a record for every container.
 pub const BACKUP_TARGETS_MAX: usize = 8;
@@ -24,8 +25,6 @@ pub const BACKUP_PAUSE_MAX: Span = Span::seconds(10);
 pub const KEEP_WITHIN: Span = Span::seconds(2 * 24 * 60 * 60);
 /// Snapshots of running containers are numbered from here on, by their run. No epoch gets as high.
 pub const LIVE_SNAPSHOTS: u64 = 1 << 62;
-/// Begins the note of a verification whose copy had no space, or did not work but lacked a disk or folder.
-pub const NOT_VERIFIED: &str = "not verified";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Backups {
@@ -120,7 +119,7 @@ pub struct Maintenance {
     /// When a run was last lost with its node. Nothing is pruned while that run could still write.
     pub lost: WallTime,
     /// Why it could not be tidied; empty if it could.
-    pub fault: Arc<str>,
+    pub fault: StoredReason,
     /// Since when every maintenance run has met the lock of another program.
     #[added(10)]
     pub busy_since: WallTime,
@@ -145,13 +144,13 @@ pub struct Coverage {
     pub tried: WallTime,
     /// Number of failures in a row, and the reason of the last.
     pub failures: u32,
-    pub fault: Arc<str>,
+    pub fault: StoredReason,
     /// When a backup was last verified, and why it did not pass.
     pub verified: WallTime,
-    pub verify_fault: Arc<str>,
-    /// A note on what the last verification has not covered. Begins with [`NOT_VERIFIED`] if it has proved nothing.
+    pub verify_fault: StoredReason,
+    /// A note on what the last verification has not covered. It is inconclusive if that has proved nothing.
     #[added(8)]
-    pub verify_note: Arc<str>,
+    pub verify_note: StoredReason,
     /// The last revision that has changed a definition which the saved manifest lacks; 0 if there is none.
     #[added(9)]
     pub outdated: Revision,
@@ -217,15 +216,15 @@ pub struct Run {
     /// The container with which it verifies.
     pub copy: Option<ContainerId>,
     /// Why it has failed, or why its last attempt was lost.
-    pub fault: Arc<str>,
+    pub fault: StoredReason,
     /// 0 until it has ended.
     pub ended: WallTime,
     pub made: Option<Backup>,
-    /// Its work in words, with the names that things had.
-    pub text: Arc<str>,
+    /// Its work, with the names that things had.
+    pub text: StoredReason,
     /// A note on what its result does not cover.
     #[added(12)]
-    pub note: Arc<str>,
+    pub note: StoredReason,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, StableHash)]

@@ -9,6 +9,7 @@ use super::ids::{ContainerId, Name, NodeId, Revision};
 use crate::level::Level;
 use crate::model::digest::StableHash;
 use crate::model::names::{Ids, Names, Tell};
+use crate::model::reason::{StoredReason, Wording, Words};
 use crate::model::rejection::Rejection;
 use crate::model::score::Score;
 
@@ -72,7 +73,7 @@ pub enum Trigger {
     /// It ended or became unhealthy, and is started again.
     Failed {
         on: NodeId,
-        what: Arc<str>,
+        what: StoredReason,
     },
     /// There is work to do on its volume.
     Job,
@@ -85,10 +86,38 @@ pub enum Trigger {
     Failback,
     /// A repair of placement, or a move that evens out load.
     Rebalance {
-        why: Arc<str>,
+        why: StoredReason,
     },
     /// It returns to the node that it left for an update.
     Updated,
+}
+
+impl Decision {
+    pub(crate) fn reasons(&self) -> impl Iterator<Item = &StoredReason> {
+        let of_trigger = match &self.trigger {
+            Trigger::Failed { what: reason, .. } | Trigger::Rebalance { why: reason } => Some(reason),
+            _ => None,
+        };
+        let of_rejections = self.rejections.iter().filter_map(|count| match &count.reason {
+            Rejection::StartFailedHere { reason } | Rejection::NoCopy { reason } => Some(reason),
+            _ => None,
+        });
+        of_trigger.into_iter().chain(of_rejections)
+    }
+}
+
+/// One line: each rejection with its count.
+impl Words for [RejectionCount] {
+    fn words(&self, wording: Wording) -> String {
+        if self.is_empty() {
+            return "there is no other node".to_owned();
+        }
+        let each = |count: &RejectionCount| {
+            let noun = if count.nodes == 1 { "node" } else { "nodes" };
+            format!("{} {noun}: {}", count.nodes, count.reason.words(wording))
+        };
+        self.iter().map(each).collect::<Vec<_>>().join("; ")
+    }
 }
 
 impl Tell for Trigger {

@@ -10,6 +10,7 @@ use super::ids::{ContainerId, DiskId, Epoch, Name};
 use super::replaced::Replaced;
 use super::time::WallTime;
 use crate::model::digest::StableHash;
+use crate::model::reason::StoredReason;
 
 /// Maximum number of shared disks. Every plan looks at each, and every node reports on each device.
 pub const DISKS_MAX: usize = 1_000;
@@ -35,7 +36,7 @@ pub struct Disk {
     /// The members whose node has reported on their current epoch.
     pub member_states: BTreeMap<ContainerId, DiskMemberState>,
     /// The member that gets it as soon as it is free, and why.
-    pub next: Option<(ContainerId, Arc<str>)>,
+    pub next: Option<(ContainerId, StoredReason)>,
     /// An operator has freed it. No member gets it until it is moved.
     pub is_kept_free: bool,
     /// Oldest first, at most [`SNAPSHOTS_MAX`](super::job::SNAPSHOTS_MAX).
@@ -43,7 +44,7 @@ pub struct Disk {
     /// No reservation is made while there is one.
     pub job: Option<DiskJob>,
     /// Reason why the newest job failed.
-    pub job_fault: Option<Arc<str>>,
+    pub job_fault: Option<StoredReason>,
 }
 
 /// The definition of a disk.
@@ -103,7 +104,7 @@ pub struct Reservation {
     pub epoch: Epoch,
     pub stage: ReservationStage,
     /// Why this member got the disk.
-    pub reason: Arc<str>,
+    pub reason: StoredReason,
     /// The order to let go. It is never taken back.
     pub release: Option<Release>,
 }
@@ -119,7 +120,7 @@ pub enum ReservationStage {
 #[derive(Clone, Debug, PartialEq, Eq, StableHash)]
 pub struct Release {
     pub urgency: Urgency,
-    pub reason: Arc<str>,
+    pub reason: StoredReason,
     /// The holder has not let go in time, so only a fence or an operator can end the reservation.
     pub is_blocked: bool,
 }

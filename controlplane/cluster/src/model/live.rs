@@ -11,6 +11,7 @@ use super::container::{Assignment, Container, End, Order};
 use super::ids::{ContainerId, Epoch, Incarnation, NodeId, Revision};
 use super::time::{Span, WallTime};
 use crate::model::digest::StableHash;
+use crate::model::reason::{Reason, StoredReason};
 
 /// The planned moves that a container allows. The loss of its node moves it in any case.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, StableHash, Serialize, Deserialize)]
@@ -137,7 +138,7 @@ impl fmt::Debug for Receiver {
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct FailedMigration {
     pub at: WallTime,
-    pub reason: Arc<str>,
+    pub reason: StoredReason,
     /// Failures in a row. A refusal counts as [`FailedMigration::TRIES`], because it would only be repeated.
     pub count: u32,
 }
@@ -159,7 +160,7 @@ pub enum LastMigration {
     Succeeded,
     /// It was started anew, as after a power cut.
     LostMemory {
-        reason: Arc<str>,
+        reason: StoredReason,
     },
     /// It began `epoch` with its memory, but without `what`.
     LostState {
@@ -170,13 +171,11 @@ pub enum LastMigration {
 
 impl Container {
     /// Returns what a live migration has lost, until an operator clears that.
-    pub fn migration_loss(&self) -> Option<String> {
+    pub fn migration_loss(&self) -> Option<Reason> {
         match self.last_migration.as_deref()? {
             LastMigration::Succeeded => None,
-            LastMigration::LostMemory { reason } => Some(format!("a live migration has lost its memory ({reason})")),
-            LastMigration::LostState { what, .. } => {
-                Some(format!("a live migration has lost part of its network state ({what})"))
-            }
+            LastMigration::LostMemory { reason } => Some(Reason::LostMemory { cause: reason.cause() }),
+            LastMigration::LostState { what, .. } => Some(Reason::LostNetworkState { what: Arc::clone(what) }),
         }
     }
 

@@ -50,5 +50,5 @@ pub mod settings;
 pub mod rejection;
 pub mod score;
 pub mod decision;
-pub mod stored_texts;
+pub mod reason;
 pub(crate) mod levels;

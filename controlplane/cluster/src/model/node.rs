@@ -196,14 +196,20 @@ impl fmt::Display for Role {
     }
 }
 
-impl fmt::Display for Intent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
+impl Intent {
+    pub fn word(self) -> &'static str {
+        match self {
             Intent::Schedulable => "schedulable",
             Intent::Cordoned => "cordoned",
             Intent::Draining { .. } => "draining",
             Intent::Maintenance { .. } => "maintenance",
-        })
+        }
+    }
+}
+
+impl fmt::Display for Intent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.word())
     }
 }
 

@@ -8,6 +8,7 @@ use super::container::{Assignment, Container};
 use super::ids::{BootId, Name, NodeId};
 use super::time::WallTime;
 use crate::model::digest::StableHash;
+use crate::model::reason::StoredReason;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct NodeHistory {
@@ -38,7 +39,7 @@ pub struct NodeFailure {
     pub at: WallTime,
     /// The container has spent its restarts there. Otherwise its start has failed.
     pub has_run: bool,
-    pub reason: Arc<str>,
+    pub reason: StoredReason,
 }
 
 impl NodeFailure {

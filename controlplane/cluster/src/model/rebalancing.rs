@@ -1,17 +1,16 @@
 //! The state of rebalancing: a pass that an operator has asked for, and the last move of any pass or of the cluster itself.
 
-use std::sync::Arc;
-
 use super::ids::{ContainerId, NodeId, Revision};
 use super::time::WallTime;
 use crate::model::digest::StableHash;
+use crate::model::reason::StoredReason;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash)]
 pub struct Rebalancing {
     pub pass: Option<Pass>,
     pub last_move: Option<RebalanceMove>,
     /// How the last pass ended.
-    pub outcome: Arc<str>,
+    pub outcome: StoredReason,
 }
 
 /// Moves containers, one at a time, until no move improves anything.
@@ -46,6 +45,6 @@ pub enum RebalanceCommand {
         to: NodeId,
     },
     End {
-        outcome: Arc<str>,
+        outcome: StoredReason,
     },
 }

@@ -9,9 +9,11 @@ use crate::model::container::StartFailure;
 use crate::model::digest::StableHash;
 use crate::model::ids::{ContainerId, Name, NodeId};
 use crate::model::port::NodePort;
+use crate::model::reason::{StoredReason, Wording, Words};
 
 /// Why a node may not take a container: the first rule that refuses. Each has a stable reason code.
 /// New variants must come last, because a variant is hashed by its place in the list.
+/// The names of variants and fields must stay, because a stored reason contains them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, StableHash, Serialize, Deserialize)]
 pub enum Rejection {
     /// Not up: never registered, fencing or fenced.
@@ -36,7 +38,7 @@ pub enum Rejection {
     },
     /// It failed to start there lately.
     StartFailedHere {
-        reason: Arc<str>,
+        reason: StoredReason,
     },
     StorageLost {
         storage: Name,
@@ -101,7 +103,7 @@ pub enum Rejection {
     },
     /// The node has no up-to-date copy of a mirror, or cannot read the source of a clone.
     NoCopy {
-        reason: Arc<str>,
+        reason: StoredReason,
     },
     FolderMissing {
         folder: Name,
@@ -145,62 +147,79 @@ impl Rejection {
 
 impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.words(Wording::Current))
+    }
+}
+
+impl Words for Rejection {
+    fn words(&self, wording: Wording) -> String {
+        use Rejection::*;
+        // Older members hash these sentences, so a new wording keeps the old one in an arm of its own.
+        let is_old = wording == Wording::Old;
         match self {
-            Rejection::NotUp => f.write_str("the node is not up"),
-            Rejection::NotSchedulable => f.write_str("the node takes no new work"),
-            Rejection::Suspect => f.write_str("the node is silent"),
-            Rejection::NotPossibleOwner => {
-                f.write_str("not among the possible owners, or the container stays with its node")
+            NotUp => "the node is not up".into(),
+            NotSchedulable => "the node takes no new work".into(),
+            Suspect => "the node is silent".into(),
+            NotPossibleOwner => "not among the possible owners, or the container stays with its node".into(),
+            TemplateUnknown { template } => format!("template {template} is not registered"),
+            StorageUnknown { storage } => format!("storage {storage} is not registered"),
+            TemplateMissing { template, storage } => {
+                let effect = if is_old { "brings it, or says why nobody can" } else { "copies it, or says why it cannot" };
+                let command = format!("`quoratectl template sync {template} --storage {storage}`");
+                format!("template {template} is on no storage the node sees; {command} {effect}")
             }
-            Rejection::TemplateUnknown { template } => write!(f, "template {template} is not registered"),
-            Rejection::StorageUnknown { storage } => write!(f, "storage {storage} is not registered"),
-            Rejection::TemplateMissing { template, storage } => write!(
-                f,
-                "template {template} is on no storage the node sees; \
-                 `quoratectl template sync {template} --storage {storage}` brings it, or says why nobody can"
+            TemplateDamaged { template, storage } => {
+                let remedy = match wording {
+                    Wording::Old => "import it anew under another name",
+                    Wording::Current => "`quoratectl template verify` says how to repair it",
+                };
+                format!("template {template} is damaged on storage {storage}; {remedy}")
+            }
+            RunsNoSystems => {
+                "privileges system need an agent that runs as root, crun or runc, and Linux 5.19 with user namespaces".into()
+            }
+            AgentTooOld if is_old => {
+                "its agent has not said that it knows all that the container asks for: upgrade it, if it is older".into()
+            }
+            AgentTooOld => {
+                "its agent is too old for this container, or has not reported its version yet; upgrade it if it is older".into()
+            }
+            GroupElsewhere { group } => format!("its group {group} is on another node"),
+            FolderMissing { folder, fault } => format!("folder {folder} cannot be used there: {fault}"),
+            DiskUnseen { disk, fault } => format!("disk {disk} cannot be used there: {fault}"),
+            DiskMemberThere { disk } => format!("another member of disk {disk} is there"),
+            NoCopy { reason } => reason.words(wording),
+            GaveUpHere => "it failed there again and again within the last hour".into(),
+            NoRuntime if is_old => "no runtime works there".into(),
+            NoRuntime => "the node has no working container runtime".into(),
+            CpuShort { missing_millis } => format!("{missing_millis} mCPU short"),
+            MemoryShort { missing_bytes } => format!("{} MiB memory short", missing_bytes.div_ceil(1 << 20)),
+            StartFailedHere { reason } => {
+                let (reason, period) = (reason.words(wording), StartFailure::ALONE_FOR.words(wording));
+                format!("could not start there: {reason}; tried again every {period} if no other node may")
+            }
+            NetworkMissing { network, fault } if is_old => format!("network {network} is not to be had there: {fault}"),
+            NetworkMissing { network, fault } => format!("network {network} is not available there: {fault}"),
+            PortTaken { port, by } => format!("its port {port} leads to another container, such as {by}"),
+            ForwardsNothing { fault } if is_old => format!("its ports lead to no container: {fault}"),
+            ForwardsNothing { fault } => format!("the node cannot forward ports to containers: {fault}"),
+            TooClose { group } if is_old => {
+                format!("another of group {group} is there, and one of the two insists on being apart")
+            }
+            TooClose { group } => format!(
+                "another container of anti-affinity group {group} is there, and one of the two insists on a node of its own"
             ),
-            Rejection::TemplateDamaged { template, storage } => {
-                write!(f, "template {template} is damaged on storage {storage}; import it anew under another name")
+            WrongArchitecture { template, architecture } if is_old => {
+                format!("the programs of template {template} are for {architecture}, which it does not run")
             }
-            Rejection::RunsNoSystems => f.write_str(
-                "privileges system need an agent that runs as root, crun or runc, and Linux 5.19 with user namespaces",
-            ),
-            Rejection::AgentTooOld => f.write_str(
-                "its agent has not said that it knows all that the container asks for: upgrade it, if it is older",
-            ),
-            Rejection::GroupElsewhere { group } => write!(f, "its group {group} is on another node"),
-            Rejection::FolderMissing { folder, fault } => write!(f, "folder {folder} cannot be used there: {fault}"),
-            Rejection::DiskUnseen { disk, fault } => write!(f, "disk {disk} cannot be used there: {fault}"),
-            Rejection::DiskMemberThere { disk } => write!(f, "another member of disk {disk} is there"),
-            Rejection::NoCopy { reason } => f.write_str(reason),
-            Rejection::GaveUpHere => f.write_str("it failed there again and again within the last hour"),
-            Rejection::NoRuntime => f.write_str("no runtime works there"),
-            Rejection::CpuShort { missing_millis } => write!(f, "{missing_millis} mCPU short"),
-            Rejection::MemoryShort { missing_bytes } => {
-                write!(f, "{} MiB memory short", missing_bytes.div_ceil(1 << 20))
+            WrongArchitecture { template, architecture } => {
+                format!("template {template} is for {architecture}, which the node cannot run")
             }
-            Rejection::StartFailedHere { reason } => {
-                write!(
-                    f,
-                    "could not start there: {reason}; tried again every {} if no other node may",
-                    StartFailure::ALONE_FOR.stored()
-                )
+            StorageLost { storage, fault } => format!("storage {storage} is lost there: {fault}"),
+            AreaElsewhere { storage, home } if is_old => {
+                format!("its private area lies on {home} alone, storage {storage} is local")
             }
-            Rejection::NetworkMissing { network, fault } => {
-                write!(f, "network {network} is not to be had there: {fault}")
-            }
-            Rejection::PortTaken { port, by } => write!(f, "its port {port} leads to another container, such as {by}"),
-            Rejection::ForwardsNothing { fault } => write!(f, "its ports lead to no container: {fault}"),
-            Rejection::TooClose { group } => {
-                write!(f, "another of group {group} is there, and one of the two insists on being apart")
-            }
-            Rejection::WrongArchitecture { template, architecture } => {
-                write!(f, "the programs of template {template} are for {architecture}, which it does not run")
-            }
-            Rejection::StorageLost { storage, fault } => write!(f, "storage {storage} is lost there: {fault}"),
-            Rejection::AreaElsewhere { storage, home } => {
-                write!(f, "its private area lies on {home} alone, storage {storage} is local")
-            }
+            AreaElsewhere { storage, home } => format!("its volume is only on {home}, because storage {storage} is local"),
         }
     }
 }

@@ -12,6 +12,7 @@ use super::network::{Address, Attachment};
 use super::port::Protocol;
 use super::time::{Span, WallTime};
 use crate::model::digest::StableHash;
+use crate::model::reason::StoredReason;
 
 /// Number of buckets that connections are hashed into: 16 for each member of the largest service.
 pub const BUCKETS: usize = 1_024;
@@ -146,7 +147,7 @@ pub struct Backend {
     pub container: ContainerId,
     pub epoch: Epoch,
     /// Reason why it owns no bucket; `None` while it owns any.
-    pub out: Option<Arc<str>>,
+    pub out: Option<StoredReason>,
     /// Start of the wait for its connections, if it is to stop or has left the service.
     pub leaving: Option<WallTime>,
     /// That wait is over. It keeps its entry until it has stopped, so that it can end its connections in order.

@@ -120,17 +120,6 @@ impl fmt::Display for Span {
     }
 }
 
-impl Span {
-    /// Returns the form for texts that `apply` stores. They are part of the state hash, so it never changes.
-    pub(crate) fn stored(self) -> String {
-        match self.as_millis() {
-            millis if millis >= 10_000 => format!("{}.{} s", millis / 1_000, millis % 1_000 / 100),
-            millis if millis >= 1_000 => format!("{}.{:02} s", millis / 1_000, millis % 1_000 / 10),
-            millis => format!("{millis} ms"),
-        }
-    }
-}
-
 impl WallTime {
     /// Returns how long ago `earlier` was; zero if it lies in the future.
     pub const fn since(self, earlier: WallTime) -> Span {
@@ -148,6 +137,7 @@ impl Add<Span> for WallTime {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::reason::{Wording, Words as _};
 
     #[test]
     fn times_are_shown_in_fitting_units_and_stored_in_seconds() {
@@ -161,7 +151,7 @@ mod tests {
             (90_000_000, "1 d 1 h", "90000.0 s"),
         ] {
             assert_eq!(Span::millis(millis).to_string(), shown);
-            assert_eq!(Span::millis(millis).stored(), stored);
+            assert_eq!(Span::millis(millis).words(Wording::Old), stored);
         }
     }
 }

@@ -9,6 +9,7 @@ use super::ids::{BootId, ContainerId, NodeId, Revision};
 use super::node::Intent;
 use super::time::{Span, WallTime};
 use crate::model::digest::StableHash;
+use crate::model::reason::StoredReason;
 
 /// The last update. It stays until the next one begins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,7 +27,7 @@ pub struct Update {
     /// When the status, or the step of a node, last changed.
     pub since: WallTime,
     /// Why it has failed.
-    pub fault: Arc<str>,
+    pub fault: StoredReason,
     /// Containers that were not well when it began or was resumed. Nothing waits for them. Ascending.
     pub unwell: Arc<[ContainerId]>,
 }
@@ -156,7 +157,7 @@ pub enum UpdateCommand {
     Fail {
         node: NodeId,
         entered: Revision,
-        fault: Arc<str>,
+        fault: StoredReason,
         output: Option<Arc<str>>,
     },
     Pause,

@@ -10,6 +10,7 @@ use crate::command::{Command, DiskCommand};
 use crate::model::container::Container;
 use crate::model::disk::{Disk, DiskClaim, DiskMode};
 use crate::model::names::Names as _;
+use crate::model::reason::Reason;
 use crate::query::disks::{DiskEligibility, best_member, drains, eligibility, loss_on, next_member};
 
 pub(super) fn reserve(draft: &mut Draft) {
@@ -46,9 +47,9 @@ fn for_writer(draft: &Draft, disk: &Disk) -> Option<DiskCommand> {
     let member = best_member(&draft.scratch, disk, fits)?;
     let part = member.spec_in_force().disk(&disk.name)?;
     let reason = match next {
-        Some((_, reason)) => Arc::clone(reason),
-        None if part.claim == DiskClaim::Asked => "the disk was free, and it has asked for it".into(),
-        None => format!("the disk was free, and no ready member has a lower rank than {}", part.rank).into(),
+        Some((_, reason)) => reason.clone(),
+        None if part.claim == DiskClaim::Asked => draft.scratch.storable(&Reason::AskedForFreeDisk),
+        None => draft.scratch.storable(&Reason::FirstForFreeDisk { rank: part.rank.into() }),
     };
     Some(DiskCommand::Grant { after: disk.number, container: member.id, epoch: member.epoch, reason })
 }
@@ -59,7 +60,7 @@ fn for_readers(draft: &Draft, disk: &Disk) -> Vec<DiskCommand> {
         !disk.reservations.contains_key(&member.id) && eligibility(state, disk, member) == DiskEligibility::Ready
     };
     let grant = |(after, member): (u64, &Arc<Container>)| {
-        let reason = "every member reads it".into();
+        let reason = state.storable(&Reason::EveryMemberReads);
         DiskCommand::Grant { after, container: member.id, epoch: member.epoch, reason }
     };
     (disk.number..).zip(state.disk_members(&disk.name).filter(waits)).map(grant).collect()
@@ -76,11 +77,14 @@ fn away_from_holder(draft: &Draft, disk: &Disk) -> Option<DiskCommand> {
     let is_awaited =
         disk.storage().is_some_and(|storage| draft.observed.awaits(node, super::Dependency::Storage(storage.clone())));
     let is_lost = loss_on(state, disk, node).is_some() && !is_awaited;
-    let why = if is_lost { "has lost the disk" } else { drains(state, holder).then_some("is being drained")? };
+    if !is_lost && !drains(state, holder) {
+        return None;
+    }
     let fits = |it: &Container, is: &DiskEligibility| {
         *is == DiskEligibility::Ready && it.id != id && is_heard(draft, it) && (is_lost || !drains(state, it))
     };
     let to = best_member(state, disk, fits)?.id;
-    let reason = format!("{} {why}", state.node_name(node)).into();
+    let node = state.node_name(node);
+    let reason = state.storable(&if is_lost { Reason::NodeLostDisk { node } } else { Reason::NodeIsDrained { node } });
     Some(DiskCommand::HandOver { number: held.number, to, reason })
 }

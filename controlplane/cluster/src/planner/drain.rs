@@ -16,16 +16,23 @@ use crate::model::ids::{Name, NodeId};
 use crate::model::live::Moves;
 use crate::model::node::{Intent, Node};
 use crate::model::planned_work::AtDeadline;
-use crate::model::stored_texts::plain_words;
 use crate::query::moves::{self, Method};
 use crate::query::placement::{self, Unplaceable};
 use crate::query::volumes::move_obstacle;
 use crate::state::{Claim, State};
 
 /// The reason why a container stays, and its remedy.
-type Obstacle = (String, String);
+struct Obstacle {
+    text: String,
+    remedy: String,
+    awaits_sibling: bool,
+}
 
-const REPAIR_SIBLING: &str = "repair or stop the other one";
+impl From<(String, String)> for Obstacle {
+    fn from((text, remedy): (String, String)) -> Obstacle {
+        Obstacle { text, remedy, awaits_sibling: false }
+    }
+}
 
 /// Whether a draining node still has containers. Their obstacles can end with time or with a report, without an event.
 pub fn drains_wait(state: &State) -> bool {
@@ -98,7 +105,7 @@ fn choose(draft: &mut Draft, container: &Container, from: &Node) -> Result<Optio
     let Some(target) = decision.chosen else {
         let nowhere = Unplaceable { container: container.id, rejections: decision.rejections };
         let whom = group.map_or("it".to_owned(), |group| format!("all of group {}", group.name));
-        return Err((format!("no node can take {whom}: {}", nowhere.summary()), nowhere.remedy(&draft.scratch)));
+        return Err((format!("no node can take {whom}: {}", nowhere.summary()), nowhere.remedy(&draft.scratch)).into());
     };
     let method = groups::method(&draft.scratch, container, target);
     permit(container, &method, from)?;
@@ -106,11 +113,14 @@ fn choose(draft: &mut Draft, container: &Container, from: &Node) -> Result<Optio
         let mut running = draft.scratch.group_members(&group.name).filter(|it| it.assignment().is_some());
         if let Some(other) = running.find(|it| permit(it, &method, from).is_err()) {
             let text = format!("{} of its group may not be restarted by a drain", other.spec.name);
-            return Err((text, format!("`quoratectl group move {}`", group.name)));
+            return Err((text, format!("`quoratectl group move {}`", group.name)).into());
         }
     }
     match siblings::last_ready(draft, container, target).filter(|_| !is_forced(&draft.scratch, from)) {
-        Some(text) => Err((text, format!("{REPAIR_SIBLING}, or {}", by_hand(container, "")))),
+        Some(text) => {
+            let remedy = format!("repair or stop the other one, or {}", by_hand(container, ""));
+            Err(Obstacle { text, remedy, awaits_sibling: true })
+        }
         None => Ok(Some(decision)),
     }
 }
@@ -145,7 +155,7 @@ fn avoid_failed_nodes(
     let is_recent = failed.failure.has_run && failed.failure.at.is_within(StartFailure::COUNTS_FOR, draft.now);
     match other.filter(|other| other.chosen.is_some()) {
         None if is_recent && !is_forced(state, from) => {
-            Err((format!("{}, and no other node can take it", failed.text(state)), failed.remedy()))
+            Err((format!("{}, and no other node can take it", failed.text(state)), failed.remedy()).into())
         }
         other => Ok(other.unwrap_or(decision)),
     }
@@ -174,21 +184,22 @@ fn permit(container: &Container, method: &Method, from: &Node) -> Result<(), Obs
     let by_hand = |how| by_hand(container, how);
     let (drain, moves) = (from.work.drain, container.spec.moves);
     match method {
-        _ if moves == Moves::Never => Err(("it is defined to move only on request".to_owned(), by_hand(""))),
+        _ if moves == Moves::Never => Err(("it is defined to move only on request".to_owned(), by_hand("")).into()),
         Method::Live { .. } => Ok(()),
         Method::Restart { .. } if drain.is_some_and(|it| it.has_come_to(AtDeadline::Restart)) => Ok(()),
         Method::Restart { reason } if container.is_on_hold() && !is_shutdown(from) => Err((
-            format!("it is on hold, and would be restarted: {}", plain_words(reason)),
+            format!("it is on hold, and would be restarted: {reason}"),
             format!("`quoratectl container unhold {}`, or {}", container.spec.name, by_hand("")),
-        )),
-        Method::Restart { reason } if moves == Moves::LiveOnly => Err((
-            format!("it is defined to move only live, and cannot: {}", plain_words(reason)),
-            by_hand(" --restart"),
-        )),
+        )
+            .into()),
+        Method::Restart { reason } if moves == Moves::LiveOnly => {
+            Err((format!("it is defined to move only live, and cannot: {reason}"), by_hand(" --restart")).into())
+        }
         Method::Restart { reason } if drain.is_some_and(|it| it.options.live_only) => Err((
-            format!("the drain moves only live, and it would be restarted: {}", plain_words(reason)),
+            format!("the drain moves only live, and it would be restarted: {reason}"),
             format!("`quoratectl node drain {}` without `--live-only`", from.name),
-        )),
+        )
+            .into()),
         Method::Restart { .. } => Ok(()),
     }
 }
@@ -217,19 +228,15 @@ pub struct Blocker {
     pub text: String,
     /// The command or step that clears it; empty if it ends by itself.
     pub remedy: String,
-}
-
-impl Blocker {
-    /// Whether it ends as soon as a sibling is ready, which may happen by itself.
-    pub fn awaits_sibling(&self) -> bool {
-        self.remedy.starts_with(REPAIR_SIBLING)
-    }
+    /// It ends as soon as a sibling is ready, which may happen by itself.
+    pub awaits_sibling: bool,
 }
 
 /// Returns what keeps `node` from being drained: containers that are stuck, then those that wait for their turn, or
 /// that no other node can take after the ones before them have moved.
 pub fn drain_blockers(state: &State, node: NodeId) -> Vec<Blocker> {
-    let blocker = |container: &Container, (text, remedy)| Blocker {
+    let blocker = |container: &Container, Obstacle { text, remedy, awaits_sibling }| Blocker {
+        awaits_sibling,
         container: container.spec.name.clone(),
         stays_on: Some(node),
         text,
@@ -247,7 +254,7 @@ pub fn drain_blockers(state: &State, node: NodeId) -> Vec<Blocker> {
             Ok(None) => {}
             Ok(Some(decision)) => {
                 blockers.extend(
-                    siblings::wait(&present, &container).map(|wait| blocker(&container, (wait, String::new()))),
+                    siblings::wait(&present, &container).map(|wait| blocker(&container, (wait, String::new()).into())),
                 );
                 send(&mut draft, &container, decision);
             }
@@ -268,10 +275,10 @@ fn stuck(state: &State, container: &Container) -> Option<Obstacle> {
             ("a rescue has its files open", format!("`quoratectl container stop {}` ends that", container.spec.name))
         }
         Order::Job => ("a job works on its volume, and will end by itself", String::new()),
-        Order::Run | Order::Prepare { .. } => return move_obstacle(state, container),
+        Order::Run | Order::Prepare { .. } => return move_obstacle(state, container).map(Obstacle::from),
         _ => return None,
     };
-    Some((text.to_owned(), remedy))
+    Some((text.to_owned(), remedy).into())
 }
 
 fn drains(node: &Node) -> bool {

@@ -12,6 +12,7 @@ use crate::model::container::{Container, Desired, Placement, Unplaced};
 use crate::model::decision::{Decision, Trigger};
 use crate::model::group::Group;
 use crate::model::ids::{ContainerId, Name, NodeId};
+use crate::model::reason::Reason;
 use crate::model::resources::Resources;
 use crate::model::time::WallTime;
 use crate::query::groups::{Members, is_optional, runs_on};
@@ -234,7 +235,7 @@ pub(super) fn stop_members(draft: &mut Draft) {
 /// Returns how a planned move of `container` would go, whether it moves alone or with its group.
 pub(super) fn method(state: &State, container: &Container, target: NodeId) -> Method {
     match state.shared_group_of(container) {
-        Some(_) => Method::Restart { reason: "it moves with its group".into() },
+        Some(_) => Method::Restart { reason: Reason::MovesWithGroup.into() },
         None => moves::method(state, container, Some(target)),
     }
 }

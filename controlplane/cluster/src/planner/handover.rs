@@ -6,6 +6,7 @@ use crate::level::BUDGETS;
 use crate::model::container::{Assignment, Container, Order};
 use crate::model::decision::Trigger;
 use crate::model::names::Names;
+use crate::model::reason::Reason;
 use crate::query::losses::lacks;
 use crate::query::placement;
 use crate::state::State;
@@ -22,7 +23,10 @@ pub(super) fn carry_on(draft: &mut Draft) {
         let (id, epoch, target) = (container.id, *epoch, *target);
         if let Some(reason) = lost_target(&draft.scratch, &container).or_else(|| ended_loss(&draft.scratch, &container))
         {
-            draft.propose(Command::AbortHandover { container: id, epoch, reason: reason.into() }, Some(target));
+            draft.propose(
+                Command::AbortHandover { container: id, epoch, reason: draft.scratch.storable(&reason) },
+                Some(target),
+            );
         } else if *ready
             && !draft.observed.suspects.contains(&target)
             && crate::query::volumes::awaited_copies(&draft.scratch, &container, target).next().is_none()
@@ -38,17 +42,20 @@ pub(super) fn carry_on(draft: &mut Draft) {
 }
 
 /// Returns why the target of a prepared handover can no longer take the container.
-fn lost_target(state: &State, container: &Container) -> Option<String> {
+fn lost_target(state: &State, container: &Container) -> Option<Reason> {
     let Order::Prepare { target, target_incarnation, .. } = container.assignment()?.order else { return None };
     let called = || state.node_name(target);
     if state.node(target).and_then(|node| node.up()) != Some(target_incarnation) {
-        return Some(format!("{} is no longer up as {target_incarnation}", called()));
+        return Some(Reason::TargetNotUp { node: called(), incarnation: target_incarnation });
     }
-    placement::feasible(state, container, target).err().map(|rejection| format!("{}: {rejection}", called()))
+    placement::feasible(state, container, target)
+        .err()
+        .map(|rejection| Reason::TargetRejected { node: called(), rejection })
 }
 
 /// Returns why a container need not leave any more, if it was to leave because its node had lost a storage.
-fn ended_loss(state: &State, container: &Container) -> Option<String> {
+fn ended_loss(state: &State, container: &Container) -> Option<Reason> {
     let Trigger::StorageLost { from, storage } = &state.decision(container.decision?)?.trigger else { return None };
-    (!lacks(state, container, *from)).then(|| format!("{} has storage {storage} again", state.node_name(*from)))
+    (!lacks(state, container, *from))
+        .then(|| Reason::StorageIsBack { node: state.node_name(*from), storage: storage.clone() })
 }

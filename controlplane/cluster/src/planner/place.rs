@@ -15,6 +15,7 @@ use crate::model::container::{Class, Container, Placement, Unplaced};
 use crate::model::decision::{Decision, RejectionCount, Trigger};
 use crate::model::ids::NodeId;
 use crate::model::node::Intent;
+use crate::model::reason::Reason;
 use crate::model::rejection::Rejection;
 use crate::model::time::WallTime;
 use crate::query::failures::unused_failover;
@@ -137,8 +138,12 @@ pub(super) fn trigger(state: &State, container: &Container, chosen: Option<NodeI
         Unplaced::Held { .. } => Trigger::Retry,
         Unplaced::GivenUp { on, .. } => Trigger::GivenUp { on: *on },
         Unplaced::Displaced { from } => Trigger::Failover { from: *from },
-        Unplaced::Ended { on, exit } => Trigger::Failed { on: *on, what: exit.to_string().into() },
-        Unplaced::Unhealthy { on, reason } => Trigger::Failed { on: *on, what: Arc::clone(reason) },
+        Unplaced::Ended { on, exit } => {
+            Trigger::Failed { on: *on, what: state.storable(&Reason::Exited { exit: *exit }) }
+        }
+        Unplaced::Unhealthy { on, reason } => {
+            Trigger::Failed { on: *on, what: state.storable(&Reason::Reported { text: Arc::clone(reason) }) }
+        }
         Unplaced::StartFailed { .. } => Trigger::Retry,
         Unplaced::AwaitsNode { node, .. } if chosen == Some(*node) => Trigger::Restart,
         Unplaced::AwaitsNode { node, .. } => Trigger::Failover { from: *node },

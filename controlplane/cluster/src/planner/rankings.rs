@@ -11,6 +11,7 @@ use crate::model::decision::{Decision, Trigger};
 use crate::model::ids::{Name, NodeId, Revision};
 use crate::model::port::PortForward;
 use crate::model::privileges::Privileges;
+use crate::model::reason::StoredReason;
 use crate::model::resources::Resources;
 use crate::query::placement::{NodeLoad, Ranking};
 use crate::state::State;
@@ -54,7 +55,7 @@ struct Shape {
     possible_owners: Arc<[NodeId]>,
     preferred_owners: Arc<[Arc<[NodeId]>]>,
     history: History,
-    failed_on: Vec<(NodeId, Arc<str>)>,
+    failed_on: Vec<(NodeId, StoredReason)>,
     given_up_on: Vec<NodeId>,
     /// The node where it has room reserved, with CPU and memory. That room counts as free for it.
     reserved: Option<(NodeId, u64, u64)>,
@@ -164,7 +165,7 @@ impl Shape {
             possible_owners: Arc::clone(possible_owners),
             preferred_owners: Arc::clone(preferred_owners),
             history,
-            failed_on: counts.map(|failure| (failure.node, Arc::clone(&failure.reason))).collect(),
+            failed_on: counts.map(|failure| (failure.node, failure.reason.clone())).collect(),
             given_up_on: left.filter(|node| container.gave_up(*node, state.clock())).collect(),
             reserved,
         })

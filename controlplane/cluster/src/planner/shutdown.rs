@@ -10,6 +10,7 @@ use crate::model::container::{Container, OnQuorumLoss, Order};
 use crate::model::ids::NodeId;
 use crate::model::live::LiveStage;
 use crate::model::node::Intent;
+use crate::model::reason::Reason;
 use crate::model::shutdown::PowerCommand;
 use crate::model::time::{Span, WallTime};
 use crate::query::shutdown::{self, TOGETHER_WITHIN};
@@ -21,7 +22,8 @@ const THAW_HEARTBEATS: u64 = 4;
 pub(super) fn wind_down(draft: &mut Draft) {
     for container in draft.scratch.handovers().cloned().collect::<Vec<_>>() {
         if container.assignment().is_some_and(|held| matches!(held.order, Order::Prepare { .. })) {
-            let (container, epoch, reason) = (container.id, container.epoch, "the cluster is going off".into());
+            let (container, epoch) = (container.id, container.epoch);
+            let reason = draft.scratch.storable(&Reason::ClusterGoesOff);
             draft.propose(Command::AbortHandover { container, epoch, reason }, None);
         }
     }

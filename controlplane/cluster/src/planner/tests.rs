@@ -253,7 +253,7 @@ fn nobody_is_restarted_to_be_apart_where_there_is_no_other_node() {
         if_revision: None,
     };
     let refused = story.refused(change(true));
-    assert!(refused.to_string().contains("insists on being apart"), "{refused}");
+    assert!(refused.to_string().contains("insists on a node of its own"), "{refused}");
     story.done(change(false));
     assert!(matches!(story.order(web), Order::Stop { .. }));
 }

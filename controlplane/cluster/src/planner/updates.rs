@@ -7,6 +7,7 @@ use crate::command::{Command, GroupCommand, IntentOrder};
 use crate::model::decision::{Decision, Trigger};
 use crate::model::ids::ContainerId;
 use crate::model::names::Names as _;
+use crate::model::reason::StoredReason;
 use crate::model::time::WallTime;
 use crate::model::update::{NodeUpdate, UpdateCommand, UpdateStep};
 use crate::query::groups::runs_on;
@@ -59,8 +60,10 @@ pub(crate) fn kept_down(state: &State, part: &NodeUpdate, now: WallTime) -> Vec<
         draft
     };
     let (mut present, node, entered) = (placed(state), part.node, part.entered);
-    present
-        .suppose(Command::Update(UpdateCommand::Fail { node, entered, fault: "supposed".into(), output: None }), None);
+    present.suppose(
+        Command::Update(UpdateCommand::Fail { node, entered, fault: StoredReason::default(), output: None }),
+        None,
+    );
     let sent_there = |command: &Command| match command {
         Command::Assign { decision, .. } | Command::Group(GroupCommand::Place { decision, .. }) => {
             (decision.chosen == Some(node)).then_some(decision.container)

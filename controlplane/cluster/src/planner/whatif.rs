@@ -22,6 +22,7 @@ use crate::model::ids::{AgentRun, BootId, ContainerId, Name, NodeId, Revision};
 use crate::model::names::{Names, Tell};
 use crate::model::network::Attachment;
 use crate::model::planned_work::AtDeadline;
+use crate::model::reason::Estimate;
 use crate::model::rebalancing::RebalanceCommand;
 use crate::model::resources::Resources;
 use crate::model::settings::Settings;
@@ -355,7 +356,7 @@ impl Comparison<'_> {
         let changes_node = alone.filter(|_| method == Method::Restart && from != to);
         let way = changes_node.map(|it| moves::method(self.before, it, to));
         let why_not_live = match &way {
-            Some(moves::Method::Restart { reason }) => Some(crate::model::stored_texts::plain_words(reason)),
+            Some(moves::Method::Restart { reason }) => Some(reason.to_string()),
             _ => None,
         };
         notes.extend(why_not_live.as_deref());
@@ -367,9 +368,11 @@ impl Comparison<'_> {
             notes.push("its copies are damaged; choose one with `quoratectl storage repair` first");
         }
         let decided = self.after.state.container(container.id).and_then(|it| self.after.state.decision(it.decision?));
-        if let Some(Trigger::Rebalance { why }) = decided.map(|decision| &decision.trigger) {
-            notes.insert(0, why);
-        }
+        let why_rebalanced = match decided.map(|decision| &decision.trigger) {
+            Some(Trigger::Rebalance { why }) => Some(why.to_string()),
+            _ => None,
+        };
+        notes.splice(..0, why_rebalanced.as_deref());
         if is_lost && container.spec.on_quorum_loss == OnQuorumLoss::Keep {
             notes.push("only after proof that its machine is off");
         }
@@ -511,10 +514,7 @@ fn stays_down(state: &State, container: &Container) -> Option<Blocker> {
     let name = &container.spec.name;
     let members = state.group_of(container).map(|group| Members::of(state, group, state.clock()));
     let (text, remedy) = match reason {
-        Unplaced::Held { .. } => (
-            crate::model::stored_texts::plain_words(&reason.told(state).to_string()),
-            format!("`quoratectl container unhold {name}`"),
-        ),
+        Unplaced::Held { .. } => (reason.told(state).to_string(), format!("`quoratectl container unhold {name}`")),
         _ if !container.wants_place() => (
             "its class or priority lets no failure start it elsewhere".to_owned(),
             format!("`quoratectl container start {name}`"),
@@ -529,7 +529,7 @@ fn stays_down(state: &State, container: &Container) -> Option<Blocker> {
             (format!("no node can take it: {}", nowhere.summary()), nowhere.remedy(state))
         }
     };
-    Some(Blocker { container: name.clone(), stays_on: None, text, remedy })
+    Some(Blocker { container: name.clone(), stays_on: None, text, remedy, awaits_sibling: false })
 }
 
 /// Returns the note for a move to a node that lacks a copy.
@@ -537,7 +537,7 @@ fn time_on_one_copy(state: &State, container: &Container, to: NodeId) -> Option<
     let seconds = |it: &crate::Mirror| Some(it.content_bytes().div_ceil(state.storage(&it.storage)?.sync_rate()));
     let time = match crate::query::volumes::awaited_copies(state, container, to).filter_map(seconds).max()? {
         0 => String::new(),
-        seconds => format!(", for at least {}", crate::query::volumes::time_text(seconds)),
+        seconds => format!(", for at least {}", Estimate(seconds)),
     };
     Some(format!("after its mirror has synced to that node; until then it has one copy{time}"))
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::level::SITE;
+use crate::model::alarm::AlarmText;
 use crate::model::container::{Container, Desired};
 use crate::model::ids::Name;
 use crate::query::readiness::{Readiness, readiness};
@@ -70,7 +71,7 @@ impl fmt::Display for Missing {
 }
 
 /// Returns the name of each container that lacks an address or runs with outdated ones, with the text of its alarm.
-pub fn addresses_missing(state: &State) -> impl Iterator<Item = (String, String)> {
+pub fn addresses_missing(state: &State) -> impl Iterator<Item = (String, AlarmText)> {
     let reports = state.nodes().filter_map(|node| Some((node.id, &state.node_report(node.id)?.report)));
     reports.flat_map(move |(node, report)| {
         report.addresses_missing.iter().filter_map(move |(id, address)| {
@@ -78,17 +79,18 @@ pub fn addresses_missing(state: &State) -> impl Iterator<Item = (String, String)
             container.assignment().filter(|held| held.node == node && held.order == crate::Order::Run)?;
             let name = &container.spec.name;
             let next = format!("check its network settings with `quoratectl container exec {name}`, or restart it");
-            Some((name.to_string(), format!("{name} lacks its address {address}; {next}")))
+            Some((name.to_string(), AlarmText::new(format!("{name} lacks its address {address}")).then(next)))
         })
     })
 }
 
 /// Returns the subject and the text of an alarm for each container that runs with old settings of a network, and for
 /// each DHCP network that gives its fixed addresses a gateway which the leases no longer name.
-pub fn outdated_networks(state: &State) -> impl Iterator<Item = (String, String)> {
+pub fn outdated_networks(state: &State) -> impl Iterator<Item = (String, AlarmText)> {
     let containers = state.containers().filter(|it| it.outdated_interfaces().is_some()).map(|container| {
         let name = &container.spec.name;
-        let text = format!("{name} runs with old settings of its network; run `quoratectl container restart {name}`");
+        let text = AlarmText::new(format!("{name} runs with old settings of its network"))
+            .then(format!("run `quoratectl container restart {name}`"));
         (name.to_string(), text)
     });
     let networks = state.networks().filter(|network| network.follows.gateway).filter_map(|network| {
@@ -99,10 +101,10 @@ pub fn outdated_networks(state: &State) -> impl Iterator<Item = (String, String)
             it.network == *name && it.address.is_some() && it.options.gateway == crate::Gateway::OfNetwork
         };
         state.containers().find(|container| container.spec.networks.iter().any(takes_gateway))?;
-        let text = format!(
-            "fixed addresses in network {name} have the gateway {gateway}, but its DHCP server names {router}; run \
-             `quoratectl network set {name} --gateway {router}`"
-        );
+        let text = AlarmText::new(format!(
+            "fixed addresses in network {name} have the gateway {gateway}, but its DHCP server names {router}"
+        ))
+        .then(format!("run `quoratectl network set {name} --gateway {router}`"));
         Some((format!("network/{name}"), text))
     });
     containers.chain(networks)

@@ -13,6 +13,7 @@ use crate::model::decision::Decision;
 use crate::model::ids::NodeId;
 use crate::model::live::{FailedMigration, LastMigration, LiveFinding, LiveReport, Moves};
 use crate::model::names::Names as _;
+use crate::model::reason::Reason;
 use crate::model::report::NodeReport;
 use crate::model::score::Score;
 use crate::model::time::Span;
@@ -36,7 +37,7 @@ pub enum Method {
     /// With its memory and its connections. `pause` is an estimate.
     Live { pause: Span },
     /// It is stopped and started anew, because it cannot move live.
-    Restart { reason: Arc<str> },
+    Restart { reason: Arc<Reason> },
 }
 
 impl Method {
@@ -53,7 +54,7 @@ impl Method {
         }
     }
 
-    fn of(pause: Result<Span, String>) -> Method {
+    fn of(pause: Result<Span, Reason>) -> Method {
         pause.map_or_else(|reason| Method::Restart { reason: reason.into() }, |pause| Method::Live { pause })
     }
 }
@@ -62,7 +63,7 @@ impl fmt::Display for Method {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Method::Live { pause } => write!(f, "live, with a pause of about {pause}"),
-            Method::Restart { reason } => write!(f, "by restart: {}", crate::model::stored_texts::plain_words(reason)),
+            Method::Restart { reason } => write!(f, "by restart: {reason}"),
         }
     }
 }
@@ -72,21 +73,19 @@ impl fmt::Display for Method {
 pub fn method(state: &State, container: &Container, target: Option<NodeId>) -> Method {
     Method::of(live_pause(state, container, target).and_then(|pause| {
         if container.spec.moves == Moves::Restart {
-            return Err("it is defined to move by restart".into());
+            return Err(Reason::MovesByRestart);
         }
         if let Some(loss) = container.migration_loss() {
-            return Err(format!("{loss}; `quoratectl container reset-budget {}` clears that", container.spec.name));
+            return Err(Reason::LossNotCleared { cause: loss.into(), container: container.spec.name.clone() });
         }
         if !state.settings().prefer_live && container.spec.moves != Moves::LiveOnly {
-            return Err(
-                "the cluster does not prefer live migration; see `quoratectl cluster settings --prefer-live`".into()
-            );
+            return Err(Reason::LiveNotPreferred);
         }
         let failed_migration = container.assignment().and_then(|held| held.live.as_ref()?.failed_migration.as_ref());
         match failed_migration.filter(|failed_migration| {
             failed_migration.count >= FailedMigration::TRIES && failed_migration.counts(state.clock())
         }) {
-            Some(failed_migration) => Err(format!("its last live migration failed: {}", failed_migration.reason)),
+            Some(failed_migration) => Err(Reason::LastMigrationFailed { cause: failed_migration.reason.cause() }),
             None => Ok(pause),
         }
     }))
@@ -95,9 +94,9 @@ pub fn method(state: &State, container: &Container, target: Option<NodeId>) -> M
 /// As [`method`] for any target, with the obstacles that placement would find.
 pub fn outlook(state: &State, container: &Container) -> Method {
     match state.storage(&container.spec.storage) {
-        _ if state.shared_group_of(container).is_some() => Method::Restart { reason: "it moves with its group".into() },
+        _ if state.shared_group_of(container).is_some() => Method::Restart { reason: Reason::MovesWithGroup.into() },
         Some(storage) if storage.kind.is_local() => {
-            Method::Restart { reason: format!("storage {} is local to its node", storage.name).into() }
+            Method::Restart { reason: Reason::StorageIsLocal { storage: storage.name.clone() }.into() }
         }
         _ => match method(state, container, None) {
             live @ Method::Live { .. } => to_any_node(state, container).unwrap_or(live),
@@ -180,35 +179,35 @@ fn pre_copies(source: &NodeReport, target: Option<&NodeReport>) -> bool {
 }
 
 /// Returns the expected pause, or the reason why a live migration is impossible.
-fn live_pause(state: &State, container: &Container, target: Option<NodeId>) -> Result<Span, String> {
-    let held = container.assignment().filter(|_| container.job.is_none()).ok_or("it does not run")?;
+fn live_pause(state: &State, container: &Container, target: Option<NodeId>) -> Result<Span, Reason> {
+    let held = container.assignment().filter(|_| container.job.is_none()).ok_or(Reason::NotRunning)?;
     let source = able(state, held.node)?;
     let has_own_users = container.spec_in_force().has_own_users();
     if has_own_users && !source.live.own_users {
-        return Err("it has users of its own, which cannot be saved".into());
+        return Err(Reason::IsUnprivileged);
     }
     // Its sockets are bound to an address that the next epoch gets only once it runs.
     if let Some(part) = container.spec.services.first() {
-        return Err(format!("it is a member of service {}, which drains it instead", part.service));
+        return Err(Reason::IsBackend { service: part.service.clone() });
     }
     if let Some(part) = container.spec_in_force().disks.first() {
-        return Err(format!("it is a member of disk {}, whose open files cannot move", part.disk));
+        return Err(Reason::UsesSharedDisk { disk: part.disk.clone() });
     }
     if let Some(mount) = container.spec_in_force().folders.first() {
-        return Err(format!("it mounts folder {}, whose open files cannot move", mount.folder));
+        return Err(Reason::MountsFolder { folder: mount.folder.clone() });
     }
     if container.begun_as.is_some() && !planted!("live-epoch-takes-the-new-spec") {
-        return Err("a change of its definition waits for a start".into());
+        return Err(Reason::DefinitionChanged);
     }
     if container.outdated_interfaces().is_some() {
-        return Err("a change of its network waits for a start".into());
+        return Err(Reason::NetworkChanged);
     }
     if loss(state, container).is_some() {
-        return Err("its node has lost a storage or network that it needs".into());
+        return Err(Reason::DependencyLost);
     }
     let finding = source.live.findings.get(&container.id).filter(|finding| finding.epoch == held.epoch);
     if let Some(LiveFinding { obstacle, .. }) = finding.filter(|finding| !finding.obstacle.is_empty()) {
-        return Err(obstacle.to_string());
+        return Err(Reason::Reported { text: Arc::clone(obstacle) });
     }
     let used = finding.map_or(0, |finding| finding.memory_bytes).max(LiveReport::SMALL_BYTES);
     let bytes = used.min(container.spec.resources.memory_bytes);
@@ -218,43 +217,46 @@ fn live_pause(state: &State, container: &Container, target: Option<NodeId>) -> R
     let pause = PAUSE_BASE + Span::millis((bytes.saturating_mul(10) / rate) * 100);
     let allowed = pause_max(state, container);
     if pause > allowed {
-        let limit = match container.spec.pause_max {
-            Span::ZERO => "`quoratectl cluster settings --pause-max`",
-            _ => "its own `--pause-max`",
-        };
-        let (pause, allowed) = (pause.stored(), allowed.stored());
-        return Err(format!("it would pause for about {pause}, and {limit} allows {allowed}"));
+        return Err(match container.spec.pause_max {
+            Span::ZERO => Reason::PauseAboveSetting { pause, allowed },
+            _ => Reason::PauseAboveOwnLimit { pause, allowed },
+        });
     }
     if let Some(target) = target {
         let needs_new_agent = finding.is_some_and(|finding| finding.needs_new_target);
         let receiver = able(state, target)?;
-        fits(state, source, receiver, has_own_users)
-            .and_then(|()| is_as_new(state, source, receiver, needs_new_agent))
-            .map_err(|lack| format!("{} {lack}", state.node_name(target)))?;
+        fits(state, source, (target, receiver), has_own_users)?;
+        is_as_new(state, source, (target, receiver), needs_new_agent)?;
     }
     Ok(pause)
 }
 
 /// Returns the report of a node that can move containers live.
-fn able(state: &State, node: NodeId) -> Result<&NodeReport, String> {
+fn able(state: &State, node: NodeId) -> Result<&NodeReport, Reason> {
     let current = state.node(node).and_then(|node| node.up());
     let report = state.node_report(node).filter(|kept| Some(kept.incarnation) == current).map(|kept| &*kept.report);
     match report {
         Some(report) if report.live.works => Ok(report),
-        Some(report) if !report.machine.checkpoint_fault.is_empty() => {
-            Err(format!("{} cannot move containers live: {}", state.node_name(node), report.machine.checkpoint_fault))
-        }
-        _ => Err(format!("{} has not reported that it can move containers live", state.node_name(node))),
+        Some(report) if !report.machine.checkpoint_fault.is_empty() => Err(Reason::CannotCheckpoint {
+            node: state.node_name(node),
+            fault: report.machine.checkpoint_fault.clone(),
+        }),
+        _ => Err(Reason::CheckpointNotReported { node: state.node_name(node) }),
     }
 }
 
 /// Errs with what `target` lacks to run the programs that were started on `source`.
-fn fits(state: &State, source: &NodeReport, target: &NodeReport, has_own_users: bool) -> Result<(), String> {
+fn fits(
+    state: &State,
+    source: &NodeReport,
+    (id, target): (NodeId, &NodeReport),
+    has_own_users: bool,
+) -> Result<(), Reason> {
     if has_own_users && !target.live.own_users {
-        return Err("has an agent that is too old to resume containers with users of their own".into());
+        return Err(Reason::TooOldForUnprivileged { node: state.node_name(id) });
     }
     if source.machine.cgroups != target.machine.cgroups {
-        return Err("has another version of control groups".into());
+        return Err(Reason::OtherCgroups { node: state.node_name(id) });
     }
     if source.live.cpu_flags == target.live.cpu_flags {
         return Ok(());
@@ -266,25 +268,31 @@ fn fits(state: &State, source: &NodeReport, target: &NodeReport, has_own_users: 
         false => source.live.cpu_flags.split_whitespace().find(is_missing),
     };
     match missing {
-        Some(flag) => Err(format!("has a processor without the feature {flag}")),
+        Some(flag) => Err(Reason::LacksCpuFeature { node: state.node_name(id), flag: flag.to_owned() }),
         None => Ok(()),
     }
 }
 
 /// Errs if `target` has older software than `source`. An image can hold settings that an older kernel lacks, and
 /// fields that an older CRIU passes over.
-fn is_as_new(state: &State, source: &NodeReport, target: &NodeReport, needs_new_agent: bool) -> Result<(), String> {
+fn is_as_new(
+    state: &State,
+    source: &NodeReport,
+    (id, target): (NodeId, &NodeReport),
+    needs_new_agent: bool,
+) -> Result<(), Reason> {
     if !state.has_level(SAFE_ACTIONS) {
         return Ok(());
     }
     if needs_new_agent && target.feature_level < SAFE_ACTIONS {
-        return Err("has an agent that is too old to restore all its state".into());
+        return Err(Reason::TooOldForState { node: state.node_name(id) });
     }
     let (from, to) = (&source.machine, &target.machine);
     let pairs = [("Linux", from.kernel_series(), to.kernel_series()), ("criu", from.criu_series(), to.criu_series())];
     for (program, from, to) in pairs {
         if let Some((from, to)) = from.zip(to).filter(|(from, to)| to < from) {
-            return Err(format!("has {program} {to}, which may not restore what {program} {from} has saved"));
+            let (node, program) = (state.node_name(id), program.to_owned());
+            return Err(Reason::OlderProgram { node, program, version: to.to_string(), saved_by: from.to_string() });
         }
     }
     Ok(())

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use planted::planted;
 
 use crate::level::{AVAILABILITY, SHUTDOWN};
-use crate::model::alarm::{Alarm, AlarmKind};
+use crate::model::alarm::{Alarm, AlarmKind, AlarmText};
 use crate::model::container::{Container, OnQuorumLoss, Order, Placement, Unplaced};
 use crate::model::ids::{ContainerId, MemberId, NodeId};
 use crate::model::mirror::{CopyState, Mirror, MirrorCopy};
@@ -221,14 +221,12 @@ pub fn alarm(state: &State) -> Option<Alarm> {
     };
     let mut out_of_reach = state.containers().filter(|it| is_out_of_reach(it)).map(|it| &it.spec.name);
     let exception = match (out_of_reach.next(), out_of_reach.count()) {
-        (None, _) => String::new(),
-        (Some(name), 0) => format!("; {name} may still run on a node that cannot be reached"),
-        (Some(name), more) => format!("; {name} and {more} more may still run on nodes that cannot be reached"),
+        (None, _) => None,
+        (Some(name), 0) => Some(format!("{name} may still run on a node that cannot be reached")),
+        (Some(name), more) => Some(format!("{name} and {more} more may still run on nodes that cannot be reached")),
     };
-    Some(
-        AlarmKind::SHUT_DOWN
-            .in_general(format!("the cluster {stage} {}{exception}; it resumes {remedy}", shutdown.cause)),
-    )
+    let text = AlarmText::new(format!("the cluster {stage} {}", shutdown.cause));
+    Some(AlarmKind::SHUT_DOWN.in_general(text.then_all(exception).then(format!("it resumes {remedy}"))))
 }
 
 /// Returns what the operator of a shutdown must know; empty if there is none.
@@ -244,7 +242,7 @@ pub fn progress_text(state: &State) -> String {
         (!is_updated && !has_node(state, container, |_| true)).then(|| (container.spec.name.clone(), &node.name))
     };
     let mut stranded = state.unplaced().filter_map(is_stranded);
-    let Some((name, node)) = stranded.next() else { return text };
+    let Some((name, node)) = stranded.next() else { return text.to_string() };
     let more = match stranded.count() {
         0 => String::new(),
         count => format!(" and {count} more"),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::level::READINESS;
-use crate::model::alarm::{Alarm, AlarmKind};
+use crate::model::alarm::{Alarm, AlarmKind, AlarmText};
 use crate::model::container::{Container, Desired, Observed, Order, Placement, Unplaced};
 use crate::model::ids::{NodeId, Revision};
 use crate::model::names::Names as _;
@@ -137,9 +137,11 @@ pub fn one_line(text: &str) -> Arc<str> {
 pub fn alarm(state: &State) -> Option<Alarm> {
     let update = state.updates().current.as_ref().filter(|update| update.status == UpdateStatus::Failed)?;
     let failed = state.updates().nodes.values().find(|it| it.step == UpdateStep::Failed)?;
-    Some(AlarmKind::UPDATE_FAILED.in_general(format!(
-        "the update has failed at {}: {}; `quoratectl cluster update --resume` tries again, `--abort` gives up",
-        state.node_name(failed.node),
-        update.fault
-    )))
+    Some(
+        AlarmKind::UPDATE_FAILED.in_general(
+            AlarmText::new(format!("the update has failed at {}", state.node_name(failed.node)))
+                .because(&update.fault)
+                .then("`quoratectl cluster update --resume` tries again, `--abort` gives up"),
+        ),
+    )
 }

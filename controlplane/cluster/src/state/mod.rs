@@ -28,6 +28,7 @@ use crate::model::names::Names;
 use crate::model::network::{Address, Network};
 use crate::model::node::Node;
 use crate::model::notification::Notifications;
+use crate::model::reason::{Reason, StoredReason};
 use crate::model::rebalancing::Rebalancing;
 use crate::model::report::KeptReport;
 use crate::model::resources::Resources;
@@ -237,6 +238,11 @@ impl State {
     /// decide alike, and an old log is applied as it was.
     pub fn has_level(&self, level: u32) -> bool {
         self.persistent.feature_level >= level
+    }
+
+    /// Returns `reason` in the form that all members store alike, for the state or for a command.
+    pub fn storable(&self, reason: &Reason) -> StoredReason {
+        StoredReason::at_level(self.persistent.feature_level, reason)
     }
 
     pub fn settings(&self) -> &Settings {

@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster::command::{Command, TARGET_WAS_LATE};
+use cluster::command::Command;
 use cluster::query::moves::{pause_max, pre_copy_max};
 use cluster::query::volumes::awaited_copies;
 use cluster::{
     Assignment, Container, ContainerId, Epoch, FenceCause, Health, Incarnation, Moment, Node, NodeId, OnQuorumLoss,
-    Order, Revision, Span, State,
+    Order, Reason, Revision, Span, State,
 };
 use planted::planted;
 
@@ -85,7 +85,9 @@ impl Overdue {
             }
             match timed.phase {
                 // The source has not been told to stop yet, so the container can simply stay there.
-                Phase::Prepare => abort_handover(draft, pending, container.id, assignment.epoch, TARGET_WAS_LATE),
+                Phase::Prepare => {
+                    abort_handover(draft, pending, container.id, assignment.epoch, &Reason::TargetWasLate)
+                }
                 Phase::Handoff => escalate_handoff(draft, pending, container, assignment),
             }
         }
@@ -165,9 +167,9 @@ fn abort_handover(
     pending: &mut BTreeSet<Pending>,
     container: ContainerId,
     epoch: Epoch,
-    reason: &str,
+    reason: &Reason,
 ) {
-    let command = Command::AbortHandover { container, epoch, reason: reason.into() };
+    let command = Command::AbortHandover { container, epoch, reason: draft.state.storable(reason) };
     draft.propose_once(pending, Pending::Handover(container), command);
 }
 
@@ -186,7 +188,7 @@ fn escalate_handoff(
         return;
     }
     if planted!("handoff-goes-back") {
-        abort_handover(draft, pending, container.id, assignment.epoch, "the source node did not stop it in time");
+        abort_handover(draft, pending, container.id, assignment.epoch, &Reason::SourceWasLate);
         return;
     }
     if let Remedy::FenceNode(node, incarnation) = remedy {

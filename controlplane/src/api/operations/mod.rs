@@ -24,7 +24,6 @@ use crate::rpc::forwarding::CallContext;
 use crate::rpc::gateway::{Failure, Gateway, Identity, Repeat, recall};
 use crate::rpc::{audit, auth, error};
 
-const ABORTED: &str = "it was aborted";
 /// Maximum number of operations in a list, and of those that have ended.
 const LISTED_MAX: usize = 1_000;
 const ENDED_MAX: usize = 100;

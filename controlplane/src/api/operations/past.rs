@@ -31,14 +31,15 @@ pub fn id_of((kind, object): &Key, revision: u64) -> String {
 
 /// Returns what the first event says of an operation. Without that event its id ends in 0.
 pub fn begun(state: &State, key: &Key, first: Option<Line>) -> v1::Operation {
-    let v1::Event { revision, text, node, container, actor, time_unix_ms, .. } =
+    let v1::Event { revision, text, work, node, container, actor, time_unix_ms, .. } =
         first.map(|it| it.shown(state)).unwrap_or_default();
     let work = match key.0 {
         "move" => format!("move of {container}"),
         "drain" => format!("drain of {node}"),
         "rebalance" => "rebalancing".to_owned(),
         "shutdown" => "shutdown of the cluster".to_owned(),
-        _ => text.trim_end_matches(" has been ordered").to_owned(),
+        "job" if !work.is_empty() => format!("{container}: {work}"),
+        _ => text,
     };
     let (id, kind, state) = (id_of(key, revision), key.0.to_owned(), OperationState::Running.into());
     v1::Operation { id, kind, work, state, container, node, actor, begun_unix_ms: time_unix_ms, ..Default::default() }
@@ -83,7 +84,6 @@ impl<'b> Past<'b> {
 /// Returns the operation that an event may begin or end, and its state afterwards.
 fn step(state: &State, line: Line) -> Option<(Key, OperationState)> {
     use OperationState::{Done, Failed, Running};
-    let text = || line.shown(state).text;
     let (kind, next) = match line.kind() {
         "job-begun" => ("job", Running),
         "job-done" => ("job", Done),
@@ -97,11 +97,11 @@ fn step(state: &State, line: Line) -> Option<(Key, OperationState)> {
             ("move", Failed)
         }
         "drain-begun" => ("drain", Running),
-        "node-intent-changed" if text().ends_with(" draining") => ("drain", Running),
+        "node-intent-changed" if line.detail() == "draining" => ("drain", Running),
         "node-drained" => ("drain", Done),
         "node-intent-changed" | "node-removed" => ("drain", Failed),
         "rebalance-begun" => ("rebalance", Running),
-        "rebalance-ended" => ("rebalance", if text().ends_with(super::ABORTED) { Failed } else { Done }),
+        "rebalance-ended" => ("rebalance", if line.detail() == "aborted" { Failed } else { Done }),
         "shutdown-begun" => ("shutdown", Running),
         "shutdown-done" => ("shutdown", Done),
         "cluster-resumed" => ("shutdown", Failed),
@@ -110,8 +110,7 @@ fn step(state: &State, line: Line) -> Option<(Key, OperationState)> {
     let object = match kind {
         "job" | "move" => line.container()?.to_string(),
         "drain" => line.node()?.to_string(),
-        // The text begins with `disk NAME`.
-        "disk-job" => text().split([' ', ':']).nth(1)?.to_owned(),
+        "disk-job" => line.shown(state).disk,
         _ => String::new(),
     };
     Some(((kind, object), next))

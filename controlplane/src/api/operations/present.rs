@@ -2,8 +2,8 @@
 
 use cluster::command::BackupCommand;
 use cluster::{
-    Command, Container, Desired, Intent, IntentOrder, Names as _, NodeId, Order, PowerCommand, RebalanceCommand,
-    RepairCommand, Revision, State, Tell as _, UpdateCommand, UpdateStatus, UpdateStep,
+    Command, Container, Desired, Intent, IntentOrder, Names as _, NodeId, Order, PowerCommand, Reason,
+    RebalanceCommand, RepairCommand, Revision, State, Tell as _, UpdateCommand, UpdateStatus, UpdateStep,
 };
 use proto::convert::view;
 use proto::v1::{self, OperationState};
@@ -88,7 +88,8 @@ impl Source<'_> {
         };
         let (container, work) = (it.spec.name.to_string(), format!("move of {}", it.spec.name));
         let operation = v1::Operation { state, text: shown.text, container, ..self.begun("move", it.id, work) };
-        let abort = Command::AbortHandover { container: it.id, epoch: it.epoch, reason: super::ABORTED.into() };
+        let abort =
+            Command::AbortHandover { container: it.id, epoch: it.epoch, reason: self.state.storable(&Reason::Aborted) };
         Some(match it.assignment().map(|held| &held.order) {
             Some(Order::Prepare { .. }) => cancelled_by(operation, abort, "the container keeps running where it is"),
             _ => (operation, Cancel::Impossible),
@@ -149,7 +150,7 @@ impl Source<'_> {
     fn rebalance(&self) -> Option<Known> {
         let text = format!("{} moved so far", self.state.rebalancing().pass?.moves);
         let operation = v1::Operation { text, ..self.begun("rebalance", "", "rebalancing".to_owned()) };
-        let end = Command::Rebalance(RebalanceCommand::End { outcome: super::ABORTED.into() });
+        let end = Command::Rebalance(RebalanceCommand::End { outcome: self.state.storable(&Reason::Aborted) });
         Some(cancelled_by(operation, end, "no further container moves"))
     }
 
@@ -164,7 +165,7 @@ impl Source<'_> {
             }
             UpdateStatus::Paused => (OperationState::Waiting, "it is paused".to_owned()),
             UpdateStatus::Failed => (OperationState::Failed, update.fault.to_string()),
-            UpdateStatus::Aborted => (OperationState::Failed, super::ABORTED.to_owned()),
+            UpdateStatus::Aborted => (OperationState::Failed, Reason::Aborted.to_string()),
             UpdateStatus::Done => (OperationState::Done, String::new()),
         };
         let done = nodes.values().filter(|it| it.step == UpdateStep::Done).count();

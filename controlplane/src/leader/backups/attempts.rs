@@ -7,7 +7,7 @@ use backup_history::{corrections, tags};
 use cluster::command::{BackupCommand, RunEnd};
 use cluster::level::BACKUP_RECORDS;
 use cluster::query::backups::drill_note;
-use cluster::{Command, Job, NodeId, Run, State, Work};
+use cluster::{Command, Job, NodeId, Reason, Run, State, Work};
 use prost::Message as _;
 use proto::convert::request;
 use proto::wire::task_report::Report;
@@ -33,13 +33,13 @@ pub async fn follow(active: &ActiveMember, key: Key, mut is_repeated: bool) -> O
         let receiver = match orders::expectation(&state, &run).filter(|_| !is_repeated) {
             Some((node, order)) => match crate::leader::files::expect(active, &state, node, order).await {
                 Ok(receiver) => Some(receiver),
-                Err(problem) => break run.ending(problem.message),
+                Err(problem) => break run.failing(&state, &Reason::reported(&problem.message)),
             },
             None => None,
         };
         let node = run.attempt?.node;
         let order = orders::order((&state, &active.admission.cluster_name), &run, is_repeated, receiver);
-        let Some((what, planned)) = order else { break run.ending("its container, disk or storage is gone") };
+        let Some((what, planned)) = order else { break run.failing(&state, &Reason::SubjectGone) };
         if let Ok(mut awaited) = active.sessions.send_task(node, what) {
             is_repeated = true;
             let last = loop {
@@ -55,7 +55,7 @@ pub async fn follow(active: &ActiveMember, key: Key, mut is_repeated: bool) -> O
                 break result(current(active, key).map_or(state, |(state, _)| state), &run, report, planned);
             }
         } else if heard.elapsed() > ABSENT_MAX {
-            break lose(&run, "its node is not connected to the leader");
+            break lose(&state, &run, &Reason::NodeNotConnected);
         }
         sleep(AGAIN).await;
     };
@@ -77,18 +77,21 @@ fn current(active: &ActiveMember, (number, losses): Key) -> Option<(State, Arc<R
     Some((state, run))
 }
 
-fn lose(run: &Run, reason: &str) -> Command {
-    Command::Backup(BackupCommand::Lose { run: run.number, losses: run.losses, reason: reason.into() })
+fn lose(state: &State, run: &Run, reason: &Reason) -> Command {
+    let reason = state.storable(reason);
+    Command::Backup(BackupCommand::Lose { run: run.number, losses: run.losses, reason })
 }
 
 /// Returns the command for the node's last word. `planned` is the end of the run if that is a success.
 fn result(state: State, run: &Run, report: Report, planned: RunEnd) -> Command {
     let end = |end| Command::Backup(BackupCommand::End(Box::new(end)));
     match (report, &run.work) {
-        (Report::Failed(failed), _) if failed.reason == "interrupted" => lose(run, &failed.text),
-        (Report::Failed(failed), _) => run.ending(failed.text),
+        (Report::Failed(failed), _) if failed.reason == "interrupted" => {
+            lose(&state, run, &Reason::reported(&failed.text))
+        }
+        (Report::Failed(failed), _) => run.failing(&state, &Reason::reported(&failed.text)),
         (Report::Backup(done), Work::Verify { target, container }) => {
-            drill(&state, run, target, *container, done).unwrap_or_else(|why| run.ending(why))
+            drill(&state, run, target, *container, done).unwrap_or_else(|why| run.failing(&state, &why))
         }
         (
             Report::Backup(wire::BackupTaskDone { tidied: Some(tidied), backups, more, .. }),
@@ -99,7 +102,7 @@ fn result(state: State, run: &Run, report: Report, planned: RunEnd) -> Command {
             let corrections = target.map(|target| corrections(&state, target, &listed)).unwrap_or_default();
             let RunEnd { has_pruned, has_checked, .. } =
                 if tidied.fault.is_empty() { planned.clone() } else { RunEnd::default() };
-            let (fault, is_busy) = (tidied.fault.into(), tidied.is_busy);
+            let (fault, is_busy) = (state.storable(&Reason::reported(&tidied.fault)), tidied.is_busy);
             end(RunEnd { fault, is_busy, corrections, has_pruned, has_checked, ..planned })
         }
         (Report::Backup(mut done), _) => {
@@ -111,12 +114,15 @@ fn result(state: State, run: &Run, report: Report, planned: RunEnd) -> Command {
             end(RunEnd {
                 made: done.made.and_then(|made| made.try_into().ok()),
                 disks,
-                note: done.note.into(),
+                note: state.storable(&Reason::reported(&done.note)),
                 ..planned
             })
         }
-        (Report::Areas(found), _) => run.ending(found.areas.into_iter().map(|area| area.fault).collect::<String>()),
-        _ => run.ending("its node sent an answer that does not fit the task"),
+        (Report::Areas(found), _) => {
+            let faults: String = found.areas.into_iter().map(|area| area.fault).collect();
+            run.failing(&state, &Reason::reported(&faults))
+        }
+        _ => run.failing(&state, &Reason::UnfitAnswer),
     }
 }
 
@@ -126,10 +132,10 @@ fn drill(
     target: &cluster::Name,
     container: cluster::ContainerId,
     done: wire::BackupTaskDone,
-) -> Result<Command, String> {
-    let original = state.container(container).ok_or("the container was deleted")?;
+) -> Result<Command, Reason> {
+    let original = state.container(container).ok_or(Reason::ContainerDeleted)?;
     let saved = v1::SavedDefinition::decode(done.definition).ok().and_then(|saved| saved.manifest?.containers.pop());
-    let (saved, backup) = saved.zip(done.backups.first()).ok_or("the backup has no definition")?;
+    let (saved, backup) = saved.zip(done.backups.first()).ok_or(Reason::NoDefinition)?;
     let (target, origin) = (target.clone(), Arc::default());
     let job = Job::Retrieve {
         target,
@@ -140,7 +146,7 @@ fn drill(
         is_copy: false,
     };
     let read = done.disks.iter().filter_map(|id| Some(state.disk_with_id(cluster::DiskId(*id))?.name.clone()));
-    let note = state.has_level(BACKUP_RECORDS).then(|| drill_note(&original.spec, &read.collect::<Vec<_>>()));
-    request::drill(state, run.number, original, saved, job, &note.unwrap_or_default())
-        .map_err(|error| error.to_string())
+    let note = state.has_level(BACKUP_RECORDS).then(|| drill_note(state, &original.spec, &read.collect::<Vec<_>>()));
+    request::drill(state, run.number, original, saved, job, note.unwrap_or_default())
+        .map_err(|error| Reason::reported(&error.to_string()))
 }

@@ -13,18 +13,29 @@ use crate::member::ActiveMember;
 /// Number of nodes that are tried, because one may lack restic or the folder.
 const NODES_MAX: usize = 3;
 
-pub async fn ask_node(
+async fn ask_node(
     active: &ActiveMember,
     node: &Node,
     repository: &Repository,
     what: backup_task::What,
-) -> Result<wire::BackupTaskDone, Problem> {
+) -> Result<Result<wire::BackupTaskDone, wire::TaskFailed>, Problem> {
     let task = wire::BackupTask { repository: Some(repository.into()), what: Some(what), ..Default::default() };
     let awaited = tasks::ask_one(active, node, agent_task::What::Backup(task)).await?;
-    match tasks::last_report(&node.name, awaited, drop).await? {
-        Report::Backup(done) => Ok(done),
+    match tasks::last_word(&node.name, awaited, drop).await? {
+        Report::Backup(done) => Ok(Ok(done)),
+        Report::Failed(failed) => Ok(Err(failed)),
         _ => Err(tasks::off_topic(&node.name)),
     }
+}
+
+/// Has `node` open the repository. The node's own fault does not name the node.
+pub async fn open_on(
+    active: &ActiveMember,
+    node: &Node,
+    repository: &Repository,
+) -> Result<wire::BackupTaskDone, String> {
+    let answer = ask_node(active, node, repository, backup_task::What::Open(false)).await;
+    answer.map_err(|problem| problem.message.to_string())?.map_err(|failed| failed.text)
 }
 
 /// Returns the first answer, or the first failure.
@@ -39,7 +50,8 @@ pub async fn ask_any(
     nodes.sort_by_key(|node| (!active.sessions.has(node.id), is_old(node), !node.accepts_new_work()));
     let mut first = None;
     for node in nodes.into_iter().take(NODES_MAX) {
-        match ask_node(active, node, repository, what.clone()).await {
+        let answer = ask_node(active, node, repository, what.clone()).await;
+        match answer.and_then(|answer| answer.map_err(|failed| tasks::failed_there(&node.name, failed))) {
             Ok(done) => return Ok(done),
             Err(problem) if IS_OF_THE_TARGET.contains(&&*problem.reason) => return Err(problem),
             Err(problem) => first = first.or(Some(problem)),

@@ -439,6 +439,7 @@ mod tests {
             survives: 0,
             losses: vec![loss],
             advice: vec![],
+            advice_topics: vec![],
             nodes: vec![node],
         };
         let text = quorum(&reply);

@@ -161,7 +161,8 @@ impl Program {
     async fn start(session: &Session, start: v1::CopyStart) -> Result<Program> {
         let (container, listens) = (start.container.clone(), start.is_inward);
         let started = session.client.exec(&container, exec_request::Message::Copy(start), listens).await;
-        let is_unknown = started.as_ref().is_err_and(|it| it.problem().message.contains("the first message must"));
+        // A member that does not know copies misses the start.
+        let is_unknown = started.as_ref().is_err_and(|it| it.problem().field.as_deref() == Some("start"));
         ensure!(
             !is_unknown,
             CliError::refused("the members are older than this program", "use their quoratectl, or upgrade them")
@@ -194,7 +195,7 @@ fn succeeded((code, errors): (i32, String)) -> Result<()> {
             format!("the copy was ended in the container, with code {code}"),
             "repeat the command"
         )),
-        text if text.starts_with("there is no directory") => bail!(CliError::missing(text, "")),
+        text if code == i32::from(template::copy::NoDirectory::EXIT_CODE) => bail!(CliError::missing(text, "")),
         text => bail!(CliError::refused(text, "")),
     }
     Ok(())

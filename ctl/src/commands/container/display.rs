@@ -57,7 +57,9 @@ pub(super) fn listed(containers: &[v1::Container], wide: bool) -> String {
                 dash(&container.home),
             ]);
         }
-        let hold = container.upkeep.as_ref().filter(|it| !it.hold.is_empty() && !container.text.contains("on hold"));
+        // The text of a container that is held has the reason already.
+        let is_held = container.state() == v1::ContainerState::Held;
+        let hold = container.upkeep.as_ref().filter(|it| !it.hold.is_empty() && !is_held);
         let what = [
             container.text.clone(),
             hold.map_or(String::new(), |it| format!("on hold: {}", it.hold)),
@@ -336,6 +338,7 @@ mod tests {
             ..v1::Decision::default()
         };
         let reply = v1::WhyReply {
+            decision_lines: Vec::new(),
             lines: vec!["first".into(), "second".into()],
             decision: Some(decision),
             revision: 9,

@@ -310,7 +310,7 @@ pub async fn until_filled(
             Some(now) if is_busy(&now) => Ok(WaitStatus::NotYet(progress(session, &reference, &now).await)),
             Some(now) => Ok(WaitStatus::Reached(now)),
             None => {
-                let why = job_fault(session, name, created.revision).await;
+                let why = job_fault(session, &created.container, created.revision).await;
                 let why = why.map_or("; `quoratectl events` shows why".to_owned(), |why| format!(": {why}"));
                 bail!("{source} could not be copied, so {name} was deleted{why}")
             }
@@ -320,11 +320,12 @@ pub async fn until_filled(
 }
 
 /// Returns why the job of a container that is deleted has failed.
-async fn job_fault(session: &Session, name: &str, from_revision: u64) -> Option<String> {
+async fn job_fault(session: &Session, id: &str, from_revision: u64) -> Option<String> {
     let filter = Some(v1::EventFilter { kinds: vec!["job-failed".to_owned()], ..Default::default() });
     let listed = session.client.ask_all(v1::ListEventsRequest { from_revision, filter, ..Default::default() }).await;
-    let event = listed.ok()?.events.into_iter().find(|event| event.text.starts_with(&format!("{name}: ")))?;
-    Some(event.text.split_once(" failed: ")?.1.to_owned())
+    let event = listed.ok()?.events.into_iter().find(|event| event.container_id == id)?;
+    // Older members give no reason apart from the text.
+    Some(if event.reason.is_empty() { event.text } else { event.reason })
 }
 
 /// Returns the state of the container, with the progress of the copy if its node reports one.

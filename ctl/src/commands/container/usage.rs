@@ -9,8 +9,7 @@ use clap::{Args, ValueEnum};
 use cluster::query::volumes::fill::Fill;
 use proto::v1;
 
-use crate::commands::disk;
-use crate::output::{cores, dash, escaped, memory, moment, table};
+use crate::output::{cores, dash, escaped, memory, moment, space, table};
 use crate::session::Session;
 
 /// Interval between the two measurements that a rate is made of.
@@ -73,8 +72,8 @@ pub async fn stats(session: &Session, Stats { container, node, sort, since }: St
     });
     // Scripts take every line of the table for a container.
     for it in reply.containers.iter().filter(|_| !session.format.is_for_programs()) {
-        for (disk, space) in it.disks.iter().filter_map(|it| Some((&it.disk, it.file_system?))) {
-            eprintln!("{}", escaped(&format!("disk {disk} in {}: {}", it.container, disk::space(space))));
+        for (disk, usage) in it.disks.iter().filter_map(|it| Some((&it.disk, it.file_system?))) {
+            eprintln!("{}", escaped(&format!("disk {disk} in {}: {}", it.container, space(usage))));
         }
     }
     Ok(())
@@ -155,7 +154,7 @@ pub(super) async fn volume(session: &Session, container: &str) -> Option<v1::Vol
 
 pub(super) fn described(it: v1::VolumeUsage) -> String {
     let whose = if it.is_shared { ", together with all else on its storage" } else { "" };
-    disk::space(it) + whose
+    space(it) + whose
 }
 
 pub async fn top(session: &Session, container: String) -> Result<()> {

@@ -13,7 +13,8 @@ use anyhow::{Context, Result};
 use clap::Args;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use proto::convert::redaction::{Answers, without_output};
+use proto::convert::redaction::Answers;
+use proto::program_output;
 use proto::v1;
 use serde_json::{Value, json};
 
@@ -160,7 +161,7 @@ fn for_viewers<R: prost::Message + Default>(message: &str, reply: &R) -> R {
 
 /// A journal quotes the failures of programs as events do.
 fn without_outputs(journal: &str) -> String {
-    journal.lines().map(|line| without_output(line) + "\n").collect()
+    journal.lines().map(|line| program_output::hidden(line).unwrap_or_else(|| line.to_owned()) + "\n").collect()
 }
 
 fn pack(file: &Path, folder: &str, time: u64, texts: &[(String, String)]) -> Result<()> {

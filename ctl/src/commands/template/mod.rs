@@ -336,7 +336,8 @@ async fn import(session: &Session, mut request: v1::ImportTemplateRequest) -> Re
 /// Whether the node has not found a source that this machine has.
 fn is_only_here(source: &Path, outcome: &Result<v1::ImportTemplateReply, Failure>) -> bool {
     let problem = outcome.as_ref().err().map(Failure::problem);
-    problem.is_some_and(|it| &*it.reason == "bad-source" && it.message.contains("look at source")) && source.exists()
+    problem.is_some_and(|it| &*it.reason == "storage-failed" && it.field.as_deref() == Some("source"))
+        && source.exists()
 }
 
 /// Describes the progress of an import in one line.

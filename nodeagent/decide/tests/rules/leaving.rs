@@ -162,7 +162,13 @@ fn leaving_node_waits_for_the_seal_of_its_copy_but_not_for_ever() {
             let own = Some(MirrorCopy { is_current: true, state: CopyState::Ready, is_sealed, ..Default::default() });
             let mirror = Some(cluster::agent::MirrorOrder { is_open: true, can_seal: true, own, ..Default::default() });
             let storage = Name::new("own").expect("a good name");
-            let volumes = vec![cluster::agent::WatchedVolume { volume: VolumeId(1), storage, bytes: 0, mirror }];
+            let volumes = vec![cluster::agent::WatchedVolume {
+                volume: VolumeId(1),
+                storage,
+                bytes: 0,
+                mirror,
+                owner: "web".into(),
+            }];
             bench.push(DesiredSet { watch: Watch { volumes, ..Watch::default() }.into(), ..bench.set(revision, &[]) });
         };
         order(&mut bench, 11, false);

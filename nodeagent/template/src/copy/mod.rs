@@ -12,6 +12,16 @@ use std::path::Path;
 pub use self::receive::{Links, Owners, Receiver};
 pub use self::send::{LeftOut, name_of, send};
 
+/// The directory that a copy should go to does not exist.
+#[derive(Debug, thiserror::Error)]
+#[error("there is no directory {}; create it first", .0.display())]
+pub struct NoDirectory(std::path::PathBuf);
+
+impl NoDirectory {
+    /// The end of a copy inside a container exits with this, which is `EX_CANTCREAT` of sysexits.h.
+    pub const EXIT_CODE: u8 = 73;
+}
+
 /// The name of an entry that has only content. It needs a file as its target, and leaves the mode of that.
 pub const UNNAMED: &str = ".quorate-input";
 

@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rustix::fs::{OFlags, XattrFlags, fsetxattr, getxattr, listxattr};
 use tar::{EntryType, Header};
 
-use super::{UNNAMED, at};
+use super::{NoDirectory, UNNAMED, at};
 use crate::sparse::BLOCK;
 
 /// Number of links in a row that the kernel follows, and the largest extended attribute that it takes.
@@ -135,10 +135,7 @@ impl Receiver<'_> {
         };
         match folder.is_dir() {
             true => Ok(target),
-            false => Err(io::Error::new(
-                io::ErrorKind::NotFound,
-                format!("there is no directory {}; create it first", folder.display()),
-            )),
+            false => Err(io::Error::new(io::ErrorKind::NotFound, NoDirectory(folder.to_owned()))),
         }
     }
 

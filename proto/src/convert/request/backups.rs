@@ -209,7 +209,7 @@ fn create(
         job,
         home,
         run: None,
-        note: Arc::default(),
+        note: Default::default(),
         copy,
     };
     Ok(Command::Backup(BackupCommand::Create(Box::new(creation))))
@@ -223,7 +223,7 @@ pub fn drill(
     original: &cluster::Container,
     saved: v1::ContainerSpec,
     job: Job,
-    note: &str,
+    note: cluster::StoredReason,
 ) -> Result<Command> {
     let (networks, services, disks, group, after, preferred_owners) = Default::default();
     let (storage, possible_owners) = (original.spec.storage.to_string(), Vec::new());
@@ -248,7 +248,7 @@ pub fn drill(
         job,
         home: None,
         run: Some(run),
-        note: note.into(),
+        note,
         copy: None,
     }))))
 }

@@ -289,7 +289,7 @@ mutations! {
     ResumeClusterRequest, _said, _state => Ok(Command::Power(cluster::PowerCommand::Resume));
     SetNameServersRequest, said, state => networks::set_name_servers(state, &said);
     SetDefaultNetworkRequest, said, _state => super::catalogue_and_folders::set_default_network(said.network).map(Command::Externals);
-    AbortRebalanceRequest, _said, _state => Ok(Command::Rebalance(RebalanceCommand::End { outcome: "it was aborted".into() }));
+    AbortRebalanceRequest, _said, state => Ok(Command::Rebalance(RebalanceCommand::End { outcome: state.storable(&cluster::Reason::Aborted) }));
     BeginUpdateRequest, said, state => super::rebalancing_and_updates::begin_update(&said, state);
     ControlUpdateRequest, said, _state => super::rebalancing_and_updates::control_update(&said);
     RemoveMemberRequest, said, state => Ok(Command::RemoveMember { member: member(state, "member", &said.member)? });

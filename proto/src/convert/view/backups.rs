@@ -1,9 +1,7 @@
 //! Shows backup targets without their secrets, the last results, and runs.
 
 use cluster::query::backups::{is_overdue, subjects};
-use cluster::{
-    Backup, BackupSpec, BackupTarget, NOT_VERIFIED, Names as _, Run, Schedule, Span, State, Subject, WallTime, Work,
-};
+use cluster::{Backup, BackupSpec, BackupTarget, Names as _, Run, Schedule, Span, State, Subject, WallTime, Work};
 
 use crate::convert::disk::words;
 use crate::v1;
@@ -117,11 +115,7 @@ pub fn coverage(
         pause_ms: coverage.good.as_ref().map_or(0, |good| good.pause.as_millis()),
         overdue: !is_off && is_overdue(state, target, subject, now),
         fault: coverage.fault.to_string(),
-        verified_unix_ms: if coverage.verify_note.starts_with(NOT_VERIFIED) {
-            0
-        } else {
-            state.unix_ms(coverage.verified)
-        },
+        verified_unix_ms: if coverage.verify_note.is_inconclusive() { 0 } else { state.unix_ms(coverage.verified) },
         verify_fault: coverage.verify_fault.to_string(),
         off: is_off,
         verify_note: coverage.verify_note.to_string(),
@@ -155,7 +149,7 @@ pub fn run(state: &State, run: &Run) -> v1::Run {
             run.copy.map_or_else(String::new, |it| format!("with the copy {}", state.container_name(it))),
         ),
         _ if run.fault.is_empty() => (v1::RunState::Done, result(run)),
-        _ => (v1::RunState::Failed, cluster::model::stored_texts::plain_words(&run.fault)),
+        _ => (v1::RunState::Failed, run.fault.to_string()),
     };
     let subject = match run.work {
         Work::Save { subject, .. } => Some(subject),
@@ -164,7 +158,7 @@ pub fn run(state: &State, run: &Run) -> v1::Run {
     let bytes = run.made.as_ref().map_or(0, |made| made.bytes);
     v1::Run {
         number: run.number,
-        work: cluster::model::stored_texts::plain_words(&run.text),
+        work: run.text.to_string(),
         state: shown.into(),
         text,
         node: run.attempt.map_or_else(String::new, |attempt| state.node_name(attempt.node)),
@@ -175,6 +169,7 @@ pub fn run(state: &State, run: &Run) -> v1::Run {
         made: run.made.as_ref().zip(subject).map(|(backup, subject)| made(state, subject, backup)),
         pause_ms: run.made.as_ref().map_or(0, |made| made.pause.as_millis()),
         interruptions: run.losses,
+        to_storage: if let Work::Move(order) = &run.work { order.storage.to_string() } else { String::new() },
         scheduled: run.is_scheduled,
         target: run.work.target().map_or_else(String::new, ToString::to_string),
         container: run.work.container().map_or_else(String::new, |container| state.container_name(container)),

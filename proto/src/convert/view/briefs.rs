@@ -1,6 +1,6 @@
 //! Shows containers and nodes in short form, for dashboards of large clusters.
 
-use cluster::{Claim, Container, Desired, Names as _, Node, NodeId, NodeReport, State};
+use cluster::{AlarmText, Claim, Container, Desired, Names as _, Node, NodeId, NodeReport, State};
 
 use super::{Sight, state_of, unready};
 use crate::v1;
@@ -83,19 +83,26 @@ pub fn node_brief(state: &State, node: &Node, sight: Sight, containers_max: usiz
         memory_assigned_bytes: state.used(node.id).memory_bytes,
         container_count: u32::try_from(owned().count()).unwrap_or(u32::MAX),
         containers: shown.into_iter().take(containers_max).map(|glance| glance.brief(state)).collect(),
-        faults: if node.up().is_some() { faults(state, node) } else { Vec::new() },
+        faults: if node.up().is_some() {
+            faults(state, node).iter().map(ToString::to_string).collect()
+        } else {
+            Vec::new()
+        },
     }
 }
 
 /// Returns the storages and networks that a node cannot use, and the members that it cannot reach.
-pub fn faults(state: &State, node: &Node) -> Vec<String> {
+pub fn faults(state: &State, node: &Node) -> Vec<AlarmText> {
     let Some(kept) = state.node_report(node.id) else { return Vec::new() };
     let NodeReport { storages, networks, paths, .. } = &*kept.report;
     let storages = storages.iter().filter(|(_, found)| !found.is_usable());
-    let storages = storages.map(|(name, found)| format!("cannot use the storage {name}: {}", found.fault));
+    let storages =
+        storages.map(|(name, found)| AlarmText::new(format!("cannot use the storage {name}")).because(&found.fault));
     let networks = networks.iter().filter(|(_, fault)| !fault.is_empty());
-    let networks = networks.map(|(name, fault)| format!("cannot use the network {name}: {fault}"));
+    let networks =
+        networks.map(|(name, fault)| AlarmText::new(format!("cannot use the network {name}")).because(fault));
     let paths = paths.iter().filter(|(_, path)| !path.works);
-    let paths = paths.map(|(address, path)| format!("cannot reach {} at {address}", state.member_name(path.member)));
+    let paths = paths
+        .map(|(address, path)| AlarmText::new(format!("cannot reach {} at {address}", state.member_name(path.member))));
     storages.chain(networks).chain(paths).collect()
 }

@@ -34,7 +34,7 @@ pub fn disk(state: &State, disk: &Disk) -> v1::Disk {
         members,
         snapshots: disk.snapshots.iter().map(snapshot).collect(),
         job: disk.job.as_ref().map_or_else(String::new, |job| format!("{} {}", job.operation.doing(), job.snapshot)),
-        job_fault: disk.job_fault.as_deref().unwrap_or_default().to_owned(),
+        job_fault: disk.job_fault.as_ref().map(ToString::to_string).unwrap_or_default(),
         folder: disk.storage().and_then(|name| state.storage(name)).and_then(|it| folder(it)).unwrap_or_default(),
         untouched: disk.is_untouched(),
         mirror: state.mirrors_of(disk.id.into()).next().map(|it| super::mirror(state, it, &|_| false)),

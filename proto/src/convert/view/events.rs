@@ -18,11 +18,7 @@ pub fn event(state: &State, revision: Revision, ordinal: u32, at: WallTime, even
             }),
         ),
     };
-    let text = match event {
-        // The record of a request is shown as it was typed.
-        Event::Repair(_) => event.told(state).to_string(),
-        _ => cluster::model::stored_texts::plain_words(&event.told(state).to_string()),
-    };
+    let text = event.told(state);
     v1::Event {
         revision: revision.0,
         ordinal,
@@ -34,6 +30,10 @@ pub fn event(state: &State, revision: Revision, ordinal: u32, at: WallTime, even
         time_unix_ms: i64::try_from(at.0).unwrap_or(i64::MAX),
         actor: if let Event::ContainerDeleted { by, .. } = event { by.to_string() } else { String::new() },
         node_id: event.node().map(|id| id.to_string()).unwrap_or_default(),
+        disk: if let Event::Disk { disk, .. } = event { disk.to_string() } else { String::new() },
+        detail: event.detail().to_owned(),
+        reason: event.reason().map(ToString::to_string).unwrap_or_default(),
+        work: if let Event::JobBegun { job, .. } = event { job.told(state).to_string() } else { String::new() },
         container_id: event.container().map(|id| id.to_string()).unwrap_or_default(),
     }
 }

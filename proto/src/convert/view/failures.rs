@@ -25,7 +25,7 @@ pub(super) fn failure_history(state: &State, container: &Container, status: Opti
         cannot_start: cannot_start(state, container).unwrap_or_default(),
         checks_held_until_unix_ms: container.checks_hold.as_ref().map_or(0, |hold| state.unix_ms(hold.until)),
         checks_hold: container.checks_hold.as_ref().map_or_else(String::new, |hold| hold.reason.to_string()),
-        migration_loss: container.migration_loss().unwrap_or_default(),
+        migration_loss: container.migration_loss().map(|loss| loss.to_string()).unwrap_or_default(),
     }
 }
 
@@ -62,7 +62,7 @@ pub(super) fn cannot_start(state: &State, container: &Container) -> Option<Strin
         return missing_folder(state, container);
     };
     let nodes: Vec<String> = nodes.into_iter().map(|node| state.node_name(node)).collect();
-    let reason = without_workload(container, &reason);
+    let reason = reason.to_string();
     let (name, program) = (&container.spec.name, container.spec.command.first());
     let lower = reason.to_lowercase();
     let is_missing = lower.contains("not found") || lower.contains("no such file");
@@ -72,15 +72,6 @@ pub(super) fn cannot_start(state: &State, container: &Container) -> Option<Strin
         _ => String::new(),
     };
     Some(format!("no node can start it ({}): {reason}{remedy}", nodes.join(", ")))
-}
-
-/// Drivers name the container and epoch before the reason, which does not help here.
-fn without_workload<'r>(container: &Container, reason: &'r str) -> &'r str {
-    let workload = format!(" {}/", container.id);
-    match reason.split_once(": ") {
-        Some((operation, reason)) if operation.contains(&workload) => reason,
-        _ => reason,
-    }
 }
 
 pub(in crate::convert) fn restart(policy: &RestartPolicy) -> v1::RestartPolicy {

@@ -76,7 +76,9 @@ pub fn node(state: &State, node: &Node, sight: Sight) -> v1::Node {
         fencing_class: fencing_class(node.class()).into(),
         fencing_class_reason: facts.map_or_else(String::new, |facts| facts.class_reason.to_string()),
         fencing_cause,
-        awaits_operator: awaits_operator(node).or_else(|| kept_containers(state, node)).unwrap_or_default(),
+        awaits_operator: awaits_operator(node)
+            .or_else(|| Some(kept_containers(state, node)?.to_string()))
+            .unwrap_or_default(),
         awaited_incarnation: state.awaited(node.id).max().map_or(0, |awaited| awaited.0),
         capacity: Some(resources(node.capacity())),
         assigned: Some(resources(state.used(node.id))),
@@ -122,11 +124,13 @@ pub fn awaits_operator(node: &Node) -> Option<String> {
 
 /// Returns what to do about containers that a fenced incarnation of `node` may have kept running; `None` if there are
 /// none.
-pub fn kept_containers(state: &State, node: &Node) -> Option<String> {
+pub fn kept_containers(state: &State, node: &Node) -> Option<cluster::AlarmText> {
     let (name, awaited) = (&node.name, state.awaited(node.id).max()?.0);
-    Some(format!(
-        "containers with `on_quorum_loss: keep` may still run on {name}; when the machine is certainly off, or has been \
+    Some(cluster::AlarmText::new(format!("containers with `on_quorum_loss: keep` may still run on {name}")).then(
+        format!(
+            "when the machine is certainly off, or has been \
          rebooted since, run `quoratectl node confirm-down {name} --incarnation {awaited} --i-verified --reason \"…\"`"
+        ),
     ))
 }
 
@@ -271,7 +275,7 @@ fn state_of(
                         + &failures::no_place(state, container)
                 }
             };
-            return (shown, *since, cluster::model::stored_texts::plain_words(&text));
+            return (shown, *since, text);
         }
         Placement::Assigned(held) => held,
     };
@@ -404,7 +408,7 @@ pub fn why(state: &State, of: &Container, suspect: impl Fn(NodeId) -> bool) -> v
         lines.extend(awaits_operator(node));
     }
     if let Some(held) = of.assignment().filter(|held| matches!(held.order, Order::AwaitingReceipt { .. })) {
-        lines.extend(state.node(held.node).and_then(|node| kept_containers(state, node)));
+        lines.extend(state.node(held.node).and_then(|node| kept_containers(state, node)).map(|text| text.to_string()));
     }
     let weak = |node: &&std::sync::Arc<Node>| !node.class().lease_proves_end() && !node.awaits_operator();
     if let Some(node) = of.assignment().and_then(|held| state.node(held.node)).filter(weak)
@@ -427,23 +431,25 @@ pub fn why(state: &State, of: &Container, suspect: impl Fn(NodeId) -> bool) -> v
         }
     }
     let recorded = of.decision.map(|at| (at, state.decision(at)));
+    let mut decision_lines = Vec::new();
     if let Some((_, Some(made))) = &recorded {
         match made.chosen {
             Some(node) => {
                 let choice = format!("{} was chosen ({})", state.node_name(node), made.trigger.told(state));
                 let score = made.candidates.first().map_or_else(String::new, |(_, score)| format!(": {score}"));
-                lines.push(format!("{choice}{score}"));
+                decision_lines.push(format!("{choice}{score}"));
             }
             None => lines.push(format!("{} ({})", rejections_in_words(made), made.trigger.told(state))),
         }
         for (node, score) in made.candidates.iter().skip(1) {
-            lines.push(format!("{} would also have been possible: {score}", state.node_name(*node)));
+            decision_lines.push(format!("{} would also have been possible: {score}", state.node_name(*node)));
         }
         for count in made.rejections.iter() {
             let reasons = count.grouped(state, made).into_iter().map(|(reason, nodes)| format!("{reason} ({nodes})"));
             let refused = if count.nodes == 1 { "1 node".to_owned() } else { format!("{} nodes", count.nodes) };
-            lines.push(format!("{refused} refused: {}", reasons.collect::<Vec<_>>().join("; ")));
+            decision_lines.push(format!("{refused} refused: {}", reasons.collect::<Vec<_>>().join("; ")));
         }
+        lines.extend_from_slice(&decision_lines);
     } else if let Some((_, None)) = recorded {
         lines.push("its last decision is no longer kept".to_owned());
     }
@@ -456,7 +462,7 @@ pub fn why(state: &State, of: &Container, suspect: impl Fn(NodeId) -> bool) -> v
         lines.push(format!("it has lost its node, storage or network {times}"));
     }
     let decision = recorded.and_then(|(at, made)| Some(decision(state, at, made?)));
-    v1::WhyReply { lines, decision, revision: state.revision().0, no_majority: None }
+    v1::WhyReply { lines, decision_lines, decision, revision: state.revision().0, no_majority: None }
 }
 
 pub fn template(template: &Template) -> v1::Template {

@@ -174,9 +174,10 @@ pub fn storage_outages(state: &State) -> impl Iterator<Item = cluster::Alarm> {
         seen_by(state, name).all(|(_, finding)| !finding.is_usable() && !finding.is_pool_full()).then(|| {
             let (node, fault) = (&node.name, &finding.fault);
             let suspect = if storage.kind.is_mirror() { "the nodes" } else { "its server" };
-            let text = format!(
-                "no node can use storage {name}, and its containers wait for it; check {suspect} ({node}: {fault})"
-            );
+            let text =
+                cluster::AlarmText::new(format!("no node can use storage {name}, and its containers wait for it"))
+                    .then(format!("check {suspect}"))
+                    .aside(format!("{node}: {fault}"));
             cluster::AlarmKind::STORAGE_DOWN.about(name, text)
         })
     })
@@ -271,9 +272,9 @@ pub fn mirror(state: &State, mirror: &cluster::Mirror, is_silent: volumes::IsSil
         used_bytes: mirror.content_bytes(),
         verified_unix_ms: mirror.work.verification.ended.map_or(0, |at| state.unix_ms(at)),
         verifying: volumes::verification_text(state, mirror).unwrap_or_default(),
-        damage: volumes::damage_text(state, mirror).unwrap_or_default(),
+        damage: volumes::damage_text(state, mirror).unwrap_or_default().to_string(),
         copies: mirror.copies.iter().map(copy).collect(),
-        alarm: volumes::trouble_seen(state, mirror, is_silent).unwrap_or_default(),
+        alarm: volumes::trouble_seen(state, mirror, is_silent).unwrap_or_default().to_string(),
     }
 }
 
@@ -294,7 +295,10 @@ fn seen_by<'s>(state: &'s State, name: &Name) -> impl Iterator<Item = (&'s Node,
 /// Returns what new copies of the container's volumes wait for, and the damage that is known.
 pub(super) fn mirror_lines(state: &State, of: &Container) -> Vec<String> {
     let mirrors = state.mirrors_for(of.id, &of.spec);
-    mirrors.flat_map(|it| [volumes::swap_text(state, it), volumes::damage_text(state, it)]).flatten().collect()
+    mirrors
+        .flat_map(|it| [volumes::swap_text(state, it), volumes::damage_text(state, it).map(|text| text.to_string())])
+        .flatten()
+        .collect()
 }
 
 #[cfg(test)]

@@ -95,7 +95,7 @@ pub fn commands() -> Vec<Command> {
     let end = RunEnd {
         run,
         losses,
-        fault: "why".into(),
+        fault: cluster::StoredReason::old("why"),
         made: Some(backup()),
         disks,
         has_pruned: true,
@@ -107,7 +107,7 @@ pub fn commands() -> Vec<Command> {
         BackupCommand::RemoveTarget { name: name("vault") },
         BackupCommand::Ask { works: works(), is_scheduled: true },
         BackupCommand::Begin { run, losses, node: NodeId(2), epoch: Epoch(4) },
-        BackupCommand::Lose { run, losses, reason: "why".into() },
+        BackupCommand::Lose { run, losses, reason: cluster::StoredReason::old("why") },
         BackupCommand::End(Box::new(end)),
         BackupCommand::Cancel { run },
         BackupCommand::SkipIds { highest: 99 },
@@ -122,7 +122,7 @@ pub fn commands() -> Vec<Command> {
         job: Job::Adopt { from: ContainerId(9) },
         home: Some(NodeId(2)),
         run: Some(run),
-        note: Arc::default(),
+        note: Default::default(),
     };
     all.extend(jobs().map(|job| BackupCommand::Create(Box::new(Creation { job, ..creation.clone() }))));
     all.into_iter().map(Command::Backup).collect()
@@ -133,7 +133,14 @@ pub fn commands_with_records() -> Vec<Command> {
     let repository = Arc::new(Repository { is_read_only: true, ..Repository::clone(&repository()) });
     let made = Some(Backup { left_out: "left out: /a".into(), ..backup() });
     let corrections = [Some(backup()), None].map(|good| Correction { subject: Subject::Disk(DiskId(40)), good }).into();
-    let end = RunEnd { run: 5, made, note: "note".into(), is_busy: true, corrections, ..RunEnd::default() };
+    let end = RunEnd {
+        run: 5,
+        made,
+        note: cluster::StoredReason::old("note"),
+        is_busy: true,
+        corrections,
+        ..RunEnd::default()
+    };
     let spec =
         ContainerSpec::new(name("web"), name("debian"), name("shared"), Resources { cpu_millis: 1, memory_bytes: 2 });
     let backup = BackupSpec { exclude: ["/tmp/*".into()].into(), pause_max: Span::seconds(3), ..wishes() };
@@ -151,7 +158,7 @@ pub fn commands_with_records() -> Vec<Command> {
         },
         home: None,
         run: Some(5),
-        note: "note".into(),
+        note: cluster::StoredReason::old("note"),
     };
     let schedule = Schedule { at: Span::seconds(3 * 86_400), ..schedule() };
     let set = BackupCommand::SetTarget { name: name("vault"), repository, schedule };

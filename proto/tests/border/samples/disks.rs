@@ -32,7 +32,7 @@ pub fn findings() -> [DiskFinding; 4] {
 pub fn commands() -> Vec<Command> {
     let backing = Backing::Device { path: "/dev/disk/by-id/wwn-1".into() };
     let device = Arc::new(DiskSpec { backing, mode: DiskMode::OneWriter, together: false });
-    let (container, reason) = (ContainerId(1), Arc::<str>::from("it was free"));
+    let (container, reason) = (ContainerId(1), cluster::StoredReason::old("it was free"));
     let mut all = vec![
         DiskCommand::Create { spec: device, format: true },
         DiskCommand::Apply(image()),

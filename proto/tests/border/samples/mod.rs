@@ -119,7 +119,7 @@ fn rejections() -> Vec<Rejection> {
         Rejection::NoRuntime,
         Rejection::CpuShort { missing_millis: 0 },
         Rejection::MemoryShort { missing_bytes: 4_096 },
-        Rejection::StartFailedHere { reason: "no such file".into() },
+        Rejection::StartFailedHere { reason: cluster::StoredReason::old("no such file") },
     ]
 }
 
@@ -356,7 +356,10 @@ pub fn commands() -> Vec<(String, Command)> {
             }],
         ),
         ("begin_handoff", vec![Command::BeginHandoff { container, epoch }]),
-        ("abort_handover", vec![Command::AbortHandover { container, epoch, reason: "no room".into() }]),
+        (
+            "abort_handover",
+            vec![Command::AbortHandover { container, epoch, reason: cluster::StoredReason::old("no room") }],
+        ),
         ("block_handover", vec![Command::BlockHandover { container, epoch }]),
         (
             "report_status",
@@ -414,6 +417,7 @@ pub fn commands() -> Vec<(String, Command)> {
         ("repair", repairs::commands(node, container)),
         ("network", [catalogue_and_folders::interfaces(node, container), site::networks(node, container)].concat()),
         ("site_change", site::commands()),
+        ("typed_reason", vec![Command::AbortHandover { container, epoch, reason: typed_reason() }]),
         (
             "note_template_brought",
             [None, Some("no room".into())]
@@ -600,4 +604,12 @@ pub fn network() -> Network {
         newest: Some(address(101)),
         follows: Default::default(),
     }
+}
+
+/// A reason of feature level 18, with arguments.
+fn typed_reason() -> cluster::StoredReason {
+    let bootstrap =
+        cluster::Bootstrap { cluster: cluster::ClusterId(1), settings: Default::default(), members: Vec::new() };
+    let rejection = cluster::Rejection::MemoryShort { missing_bytes: 5 };
+    cluster::State::bootstrap(bootstrap).storable(&cluster::Reason::TargetRejected { node: "n2".into(), rejection })
 }

@@ -29,7 +29,7 @@ fn placements() -> Vec<Placement> {
         Unplaced::StartFailed { on: NodeId(1), reason: "no such file".into() },
         Unplaced::Stopped,
         Unplaced::Moving { from: NodeId(3) },
-        Unplaced::Held { reason: "5 restarts".into() },
+        Unplaced::Held { reason: cluster::StoredReason::old("5 restarts") },
     ];
     let (target, target_incarnation, since) = (NodeId(2), Incarnation(21), Revision(33));
     let orders = vec![
@@ -72,7 +72,11 @@ fn containers() -> Vec<Container> {
         home: (place % 2 == 0).then_some(NodeId(2)),
         restarts: (0..place as u64 % 3).map(WallTime).collect(),
         start_failures: (0..place as u64 % 2)
-            .map(|node| StartFailure { node: NodeId(node), at: WallTime(5), reason: "no such file".into() })
+            .map(|node| StartFailure {
+                node: NodeId(node),
+                at: WallTime(5),
+                reason: cluster::StoredReason::old("no such file"),
+            })
             .collect(),
         displacements: place as u32,
         decision: (place % 2 == 1).then_some(Revision(30)),

@@ -35,7 +35,7 @@ pub fn table() -> BucketTable {
     let backend = Backend { container: ContainerId(1), epoch: Epoch(2), out: None, leaving: None, released: false };
     let other = Backend {
         epoch: Epoch(3),
-        out: Some("it is to stop".into()),
+        out: Some(cluster::StoredReason::old("it is to stop")),
         leaving: Some(WallTime(9)),
         released: true,
         ..backend

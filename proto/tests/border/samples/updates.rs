@@ -11,7 +11,7 @@ pub fn commands() -> Vec<Command> {
         UpdateCommand::Begin { nodes: [NodeId(2), node].into(), options: OPTIONS },
         UpdateCommand::Advance { node, entered, to: UpdateStep::Draining, output: Some("new kernel".into()) },
         UpdateCommand::Advance { node, entered, to: UpdateStep::Done, output: None },
-        UpdateCommand::Fail { node, entered, fault: "code 1".into(), output: Some("".into()) },
+        UpdateCommand::Fail { node, entered, fault: cluster::StoredReason::old("code 1"), output: Some("".into()) },
         UpdateCommand::Pause,
         UpdateCommand::Resume,
         UpdateCommand::Abort,
@@ -24,7 +24,7 @@ pub fn rebalancing() -> Vec<Command> {
     [
         RebalanceCommand::Begin { live_only: true },
         RebalanceCommand::NoteMove { container: ContainerId(12), to: NodeId(3) },
-        RebalanceCommand::End { outcome: "2 moves".into() },
+        RebalanceCommand::End { outcome: cluster::StoredReason::old("2 moves") },
     ]
     .map(Command::Rebalance)
     .into()

@@ -78,7 +78,7 @@ pub fn watched() -> WatchedVolume {
         removes,
         ..MirrorOrder::default()
     };
-    WatchedVolume { volume: VOLUME, storage: name("own"), bytes: 5, mirror: Some(order) }
+    WatchedVolume { volume: VOLUME, storage: name("own"), bytes: 5, mirror: Some(order), owner: "".into() }
 }
 
 pub fn findings() -> Vec<MirrorFinding> {
@@ -202,7 +202,7 @@ pub fn disk_commands() -> Vec<Command> {
     let report = Arc::new(NodeReport { storages, ..NodeReport::default() });
     let copy = Some(ForeignCopy { node, folder: "ab-own/3-4".into(), bytes: 4_096 });
     let job = Job::Adopt { from: ContainerId(3) };
-    let (spec, annotations, note) = (Arc::new(super::spec()), Arc::default(), Arc::default());
+    let (spec, annotations, note) = (Arc::new(super::spec()), Arc::default(), Default::default());
     let creation = cluster::command::Creation { spec, annotations, job, home: None, run: None, note, copy };
     vec![
         Command::ReportNode { node, incarnation: Incarnation(9), report },

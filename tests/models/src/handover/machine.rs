@@ -1,5 +1,5 @@
 //! Models the steps that a machine takes by itself, from what it holds on disk and in memory, and what can happen to
-//! it. Follows `decide/src/{reconcile,incarnation}.rs` and the guard.
+//! it. Follows `decide/src/{reconcile,epochs,incarnation}.rs` and the guard.
 
 use super::*;
 

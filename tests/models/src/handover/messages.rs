@@ -1,5 +1,5 @@
 //! Models the messages between the leader and the machines: what each sender can say, and what each receiver does with
-//! it. Follows `replica/src/leadership/sessions.rs` and `decide/src/{desired,incarnation}.rs`.
+//! it. Follows `replica/src/leadership/` and `decide/src/{desired,registration}.rs`.
 
 use super::*;
 

@@ -2,8 +2,8 @@
 //! registration, and the agents that carry them out. Power may fail, agents may crash between any two steps, a machine
 //! may be cloned, messages may be lost, and one message may arrive late and repeatedly.
 //!
-//! Follows `cluster/src/apply/{handover,reports,nodes,fencing}.rs`, `replica/src/leadership/sessions.rs` and
-//! `decide/src/{incarnation,reconcile,desired,handover}.rs`. The log is one order of commands. The model of the lease
+//! Follows `cluster/src/apply/{handover,reports,nodes,fencing}.rs`, `replica/src/leadership/` and
+//! `decide/src/`. The log is one order of commands. The model of the lease
 //! shows that an incarnation without a lease never holds one again.
 
 mod leader;

@@ -420,7 +420,9 @@ impl World {
             return Some(("NoLostWrite", format!("node-{} runs without the acknowledged write {lost}", node + 1)));
         }
         let trouble = || self.log.mirror().and_then(|mirror| volumes::trouble(&self.log.state, mirror));
-        let late = || ("MirrorRecovers", trouble().unwrap_or_else(|| format!("{:?}", self.log.web().placement)));
+        let late = || {
+            ("MirrorRecovers", trouble().map_or_else(|| format!("{:?}", self.log.web().placement), |it| it.to_string()))
+        };
         self.log
             .violation
             .clone()

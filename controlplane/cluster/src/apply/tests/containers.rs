@@ -249,7 +249,7 @@ fn a_start_that_fails_alike_on_every_node_is_known_as_such() {
     }
     story.plan();
     let found = common(&story).expect("both nodes said the same");
-    assert_eq!((&*found.reason, found.nodes), ("start c1/2: /bin/sh not found", vec![N1, N2]));
+    assert_eq!((&*found.reason.to_string(), found.nodes), ("start c1/2: /bin/sh not found", vec![N1, N2]));
     story.pass(Span::seconds(30));
     story.plan();
     story.close(web, End::StartFailed { reason: "no room".into() });

@@ -52,7 +52,7 @@ fn three_restarts_in_place_then_each_other_node_then_held() {
         story.plan();
     }
     let Unplaced::Held { reason } = story.reason(web) else { panic!("{:?}", story.reason(web)) };
-    assert!(reason.contains("3 restarts") && reason.contains("2 failovers"), "{reason}");
+    assert!(reason.to_string().contains("3 restarts") && reason.to_string().contains("2 failovers"), "{reason}");
     let home = story.container(web).home;
     assert_eq!(home, Some(nodes[0]), "failover changes no home");
     assert_eq!(story.plan(), 0);
@@ -213,7 +213,7 @@ fn what_can_run_nowhere_else_is_held_and_says_so() {
     for (id, why) in [(bound, "storage disks is local"), (none, "its class")] {
         story.close(id, crash());
         let Unplaced::Held { reason } = story.reason(id) else { panic!("{:?}", story.reason(id)) };
-        assert!(reason.contains(why), "{reason}");
+        assert!(reason.to_string().contains(why), "{reason}");
     }
 }
 
@@ -240,7 +240,11 @@ fn budgets_that_are_left_out_are_those_of_the_class_or_the_cluster() {
         }
         story.close(id, crash());
         let Unplaced::Held { reason } = story.reason(id) else { panic!("{:?}", story.reason(id)) };
-        assert!(reason.contains(&format!("{restarts} restarts in")) && reason.contains("0 failovers in"), "{reason}");
+        assert!(
+            reason.to_string().contains(&format!("{restarts} restarts in"))
+                && reason.to_string().contains("0 failovers in"),
+            "{reason}"
+        );
     }
     let settings =
         |budgets| Command::UpdateSettings { settings: Box::new(SettingsChange { budgets, ..Default::default() }) };
@@ -286,7 +290,7 @@ fn container_that_takes_nodes_down_is_held() {
     let mut story = TestCluster::with_nodes(3);
     let web = lost_twice(&mut story, false, SECOND);
     let Unplaced::Held { reason } = story.reason(web) else { panic!("{:?}", story.reason(web)) };
-    assert!(reason.contains("were lost soon after"), "{reason}");
+    assert!(reason.to_string().contains("were lost soon after"), "{reason}");
     story.pass(HELD_RETRY);
     assert_eq!(story.plan(), 0, "nobody risks a third node but a person");
     story.done(Command::Unhold { container: web });
@@ -333,7 +337,7 @@ fn container_on_hold_runs_on_and_is_started_by_nobody() {
     assert_eq!(story.plan(), 0);
     for id in [ended, lost] {
         let Unplaced::Held { reason } = story.reason(id) else { panic!("{:?}", story.reason(id)) };
-        assert!(reason.contains("database repair"), "{reason}");
+        assert!(reason.to_string().contains("database repair"), "{reason}");
         story.done(Command::Unhold { container: id });
     }
     story.plan();

@@ -49,7 +49,11 @@ fn room_is_reserved_at_the_target_until_the_end() {
 #[test]
 fn before_handoff_everything_goes_back_at_the_same_epoch() {
     let (mut story, web) = prepared(true);
-    story.done(Command::AbortHandover { container: web, epoch: Epoch(1), reason: "changed my mind".into() });
+    story.done(Command::AbortHandover {
+        container: web,
+        epoch: Epoch(1),
+        reason: crate::StoredReason::old("changed my mind"),
+    });
     assert_eq!((story.order(web), story.on(web), story.container(web).epoch), (Order::Run, Some(NodeId(1)), Epoch(1)));
 
     let (mut story, web) = prepared(false);
@@ -64,7 +68,8 @@ fn before_handoff_everything_goes_back_at_the_same_epoch() {
 #[test]
 fn after_handoff_it_only_goes_forward() {
     let (mut story, web) = handed_off();
-    let abort = Command::AbortHandover { container: web, epoch: Epoch(1), reason: "changed my mind".into() };
+    let abort =
+        Command::AbortHandover { container: web, epoch: Epoch(1), reason: crate::StoredReason::old("changed my mind") };
     assert!(matches!(story.refused(abort), Rejected::WrongState { .. }));
     story.done(Command::SetDesired { container: web, desired: Desired::Stopped });
     assert!(matches!(story.order(web), Order::Handoff { .. }));

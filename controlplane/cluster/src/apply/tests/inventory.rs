@@ -90,9 +90,10 @@ fn with_every_node_refused_it_waits_and_says_what_to_do_and_starts_when_it_is_br
     assert_eq!(decision.chosen, None);
     let said: Vec<String> =
         decision.rejections.iter().map(|it| format!("{} {}: {}", it.nodes, it.reason.code(), it.reason)).collect();
-    let damaged = "2 template-damaged: template os is damaged on storage shared; import it anew under another name";
+    let damaged = "2 template-damaged: template os is damaged on storage shared; \
+                   `quoratectl template verify` says how to repair it";
     let lacking = "1 template-missing: template os is on no storage the node sees; \
-                   `quoratectl template sync os --storage shared` brings it, or says why nobody can";
+                   `quoratectl template sync os --storage shared` copies it, or says why it cannot";
     assert_eq!(said, [damaged, lacking]);
     let incarnation = story.incarnation(N1);
     let decision = Box::new(crate::model::decision::Decision { chosen: Some(N1), ..(*decision).clone() });

@@ -117,7 +117,7 @@ fn each_obstacle_is_named_beforehand() {
     reports(&mut story, N2, able("sse2"));
     assert_eq!(reason(&story, web, N2), "node-2 has a processor without the feature avx");
     reports(&mut story, N2, LiveReport::default());
-    assert_eq!(reason(&story, web, N2), "node-2 has not reported that it can move containers live");
+    assert_eq!(reason(&story, web, N2), "node-2 has not reported that it can do live migrations");
     let finds = |epoch, memory_bytes, obstacle: &str| LiveReport {
         findings: [(
             web,
@@ -142,7 +142,7 @@ fn own_users_need_new_agents_on_both_nodes() {
     let mapped = story.run(ContainerSpec { user_namespace: true, possible_owners: [N1, N2].into(), ..spec("mapped") });
     let source = story.on(mapped).expect("it runs");
     let target = if source == N1 { N2 } else { N1 };
-    assert_eq!(reason(&story, mapped, target), "it has users of its own, which cannot be saved");
+    assert_eq!(reason(&story, mapped, target), "its node cannot checkpoint unprivileged containers");
     reports(&mut story, source, LiveReport { own_users: true, ..able("avx sse2") });
     assert!(reason(&story, mapped, target).contains("has an agent that is too old"));
     reports(&mut story, target, LiveReport { own_users: true, ..able("avx sse2") });

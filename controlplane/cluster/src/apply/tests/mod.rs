@@ -8,6 +8,7 @@ mod changes;
 mod checks_hold;
 mod handover;
 mod requests;
+mod reasons;
 mod returns;
 mod shutdown;
 mod availability;

@@ -115,7 +115,9 @@ fn command(story: &TestCluster, (kind, who, how, wrong): Throw) -> Option<Comman
         8 => Command::Assign { container, after: epoch, node, incarnation, decision: chosen(container, node) },
         9 => Command::BeginHandover { container, epoch, target: node, decision: chosen(container, node) },
         10 => Command::BeginHandoff { container, epoch },
-        11 if how.is_multiple_of(2) => Command::AbortHandover { container, epoch, reason: "random".into() },
+        11 if how.is_multiple_of(2) => {
+            Command::AbortHandover { container, epoch, reason: crate::StoredReason::old("random") }
+        }
         11 => Command::BlockHandover { container, epoch },
         12..=14 => report(story, container, epoch, node, incarnation, how),
         15 => Command::BeginFencing { node, incarnation, cause: cause(how) },

@@ -201,8 +201,8 @@ fn record_of_a_path_stays_unless_its_node_says_that_nothing_was_replaced() {
     let endings: [(bool, Ending, &[bool]); 5] = [
         (false, |run| ended(run, Some(Backup::default())), &[true]),
         (false, |run| ended(run, None), &[]),
-        (false, |run| run.ending("no such file"), &[]),
-        (true, |run| run.ending("no such file"), &[false]),
+        (false, |run| run.ending(crate::StoredReason::old("no such file")), &[]),
+        (true, |run| run.ending(crate::StoredReason::old("no such file")), &[false]),
         (false, |run| Command::Backup(BackupCommand::Cancel { run: run.number }), &[false]),
     ];
     for (row, (is_lost_once, ending, expected)) in endings.into_iter().enumerate() {
@@ -215,12 +215,21 @@ fn record_of_a_path_stays_unless_its_node_says_that_nothing_was_replaced() {
         story.refused(Command::Backup(BackupCommand::Ask { works, is_scheduled: false }));
         story.refused(Command::CloneContainer { source: web, snapshot: Some(snapshot), name: name("copy") });
         if is_lost_once {
-            story.done(Command::Backup(BackupCommand::Lose { run: run.number, losses: 0, reason: "lost".into() }));
+            story.done(Command::Backup(BackupCommand::Lose {
+                run: run.number,
+                losses: 0,
+                reason: crate::StoredReason::old("lost"),
+            }));
             run = dispatch(&mut story);
         }
         story.done(ending(&run));
         assert_eq!(confirmed(&story, web), expected, "row {row}");
-        let told = story.state.backups().history.values().any(|run| run.fault.contains(&Replaced::folder(run.number)));
+        let told = story
+            .state
+            .backups()
+            .history
+            .values()
+            .any(|run| run.fault.to_string().contains(&Replaced::folder(run.number)));
         assert_eq!(told, expected == [false], "row {row}");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::command::{ChangeOfSpec, Command, GroupCommand, IntentOrder, TARGET_WAS_LATE};
+use crate::command::{ChangeOfSpec, Command, GroupCommand, IntentOrder};
 use crate::level::RULES;
 use crate::model::container::*;
 use crate::model::fence::Proof;
@@ -129,9 +129,13 @@ fn drain_gives_up_a_target_that_never_gets_ready() {
     story.done(Command::SetNodeIntent { node: N1, intent: IntentOrder::Drain });
     story.plan();
     let epoch = story.container(web).epoch;
-    story.done(Command::AbortHandover { container: web, epoch, reason: TARGET_WAS_LATE.into() });
+    story.done(Command::AbortHandover {
+        container: web,
+        epoch,
+        reason: story.state.storable(&crate::Reason::TargetWasLate),
+    });
     assert_eq!(story.plan(), 0);
-    assert!(drain_blockers(&story.state, N1)[0].text.contains(TARGET_WAS_LATE));
+    assert!(drain_blockers(&story.state, N1)[0].text.contains("the target node was not ready in time"));
 }
 
 #[test]

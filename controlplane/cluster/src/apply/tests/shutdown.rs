@@ -207,7 +207,7 @@ fn kept_container_of_a_fenced_node_is_named_and_not_waited_for() {
     story.lose(N1);
     power(&mut story, PowerCommand::ShutDown { within: None });
     assert!(!shutdown::is_awaited(&story.state, story.now));
-    assert!(shutdown::alarm(&story.state).is_some_and(|alarm| alarm.text.contains("kept may still run")));
+    assert!(shutdown::alarm(&story.state).is_some_and(|alarm| alarm.text.to_string().contains("kept may still run")));
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::{KIB, LINE_MAX, Rejected, command, invalid};
 use crate::model::backup::{BackupSpec, DiskSource, Repository, Schedule, Work};
+use crate::model::reason::StoredReason;
 use crate::model::time::Span;
 
 /// Beginnings of the variables that restic gets. Others would let it run programs on every node.
@@ -169,4 +170,9 @@ pub(super) fn backup_spec(spec: &BackupSpec) -> Result<(), Rejected> {
 /// Returns the beginning of a fault, as one line.
 pub fn fault(text: &str) -> Arc<str> {
     text[..text.floor_char_boundary(FAULT_MAX)].replace(char::is_control, " ").into()
+}
+
+/// As [`fault`]. A reason of ours is short but for the words of a node, and its wording must decide nothing.
+pub(in crate::apply) fn stored_fault(reason: &StoredReason) -> StoredReason {
+    reason.sentence().map_or_else(|| reason.clone(), |sentence| StoredReason::old(&fault(sentence)))
 }

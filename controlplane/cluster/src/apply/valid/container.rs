@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 use crate::apply::{invalid, not_found};
-use crate::command::{Kind, Rejected};
+use crate::command::{Kind, RefusalText, Rejected, about_time, reworded};
 use crate::model::container::{
     APART_MAX, ContainerSpec, IO_WEIGHT_MAX, PIDS_MAX_DEFAULT, PIDS_MAX_HIGHEST, PIDS_MAX_LOWEST, SSH_KEYS_MAX,
 };
@@ -15,6 +15,7 @@ use crate::model::member;
 use crate::model::names::Names;
 use crate::model::port::{FORWARDS_MAX, PortForward, Protocol};
 use crate::model::privileges::Privileges;
+use crate::model::reason::Words as _;
 use crate::model::resources::Resources;
 use crate::model::template::TemplateKind;
 use crate::model::time::Span;
@@ -47,7 +48,9 @@ pub(in crate::apply) fn spec(state: &State, spec: &ContainerSpec) -> Result<(), 
     if spec.stop_grace > STOP_GRACE_MAX {
         return Err(invalid(
             "stop_grace",
-            format!("{} is above {}", spec.stop_grace.stored(), STOP_GRACE_MAX.stored()),
+            RefusalText::worded(|wording| {
+                format!("{} is above {}", spec.stop_grace.words(wording), STOP_GRACE_MAX.words(wording))
+            }),
         ));
     }
     if spec.io_weight > IO_WEIGHT_MAX {
@@ -95,31 +98,36 @@ pub fn health(policy: &HealthPolicy) -> Result<(), Rejected> {
         return Err(invalid("health.probes", format!("{} are more than {PROBES_MAX}", policy.probes.len())));
     }
     for probe in policy.probes.iter() {
-        let wrong = match &probe.what {
-            ProbeKind::Exec { command } if command.first().is_none_or(|program| program.is_empty()) => {
-                Some("a program that is run is named")
-            }
+        let what = &probe.what;
+        let wrong = match what {
+            ProbeKind::Exec { command } if command.first().is_none_or(|program| program.is_empty()) => Some(
+                reworded!("{what}: the program is missing; write exec:PROGRAM", was "{what}: a program that is run is named"),
+            ),
             ProbeKind::Exec { command } if command.iter().map(|word| word.len()).sum::<usize>() > PROBE_TEXT_MAX => {
-                Some("a command has at most 4 KiB; put more into a script of the container")
+                Some(format!("{what}: a command has at most 4 KiB; put more into a script of the container").into())
             }
-            ProbeKind::Tcp { port: 0 } | ProbeKind::Http { port: 0, .. } => Some("there is no port 0"),
+            ProbeKind::Tcp { port: 0 } | ProbeKind::Http { port: 0, .. } => {
+                Some(reworded!("{what}: port 0 does not exist; give 1 to 65535", was "{what}: there is no port 0"))
+            }
             ProbeKind::Http { path, .. }
                 if !path.starts_with('/')
                     || path.len() > PROBE_TEXT_MAX
                     || !path.bytes().all(|it| it.is_ascii_graphic()) =>
             {
-                Some("a path begins with / and has neither spaces nor what a URL has to escape")
+                Some(
+                    reworded!("{what}: the path must begin with / and must not contain spaces or characters that a URL escapes", was "{what}: a path begins with / and has neither spaces nor what a URL has to escape"),
+                )
             }
             _ => None,
         };
         if let Some(wrong) = wrong {
-            return Err(invalid("health.probes", format!("{}: {wrong}", probe.what)));
+            return Err(invalid("health.probes", wrong));
         }
         pace("health.probes", probe.every)?;
         pace("health.probes", probe.timeout)?;
     }
     let grace = policy.grace.filter(|grace| *grace > GRACE_MAX);
-    grace.map_or(Ok(()), |grace| Err(invalid("health.grace", format!("{} is above 1 hour", grace.stored()))))?;
+    grace.map_or(Ok(()), |grace| Err(invalid("health.grace", about_time(grace, "is above 1 hour"))))?;
     failures("health.failures", policy.failures)
 }
 
@@ -131,14 +139,14 @@ fn ports(state: &State, spec: &ContainerSpec) -> Result<(), Rejected> {
         return Ok(());
     }
     if spec.networks.is_empty() {
-        let problem = "it has no address that they could lead to; create it with a network (`--network`)";
+        let problem = reworded!("published ports need an address of the container; attach it to a network (`--network`)", was "it has no address that they could lead to; create it with a network (`--network`)");
         return Err(invalid(FIELD, problem));
     }
     if ports.len() > FORWARDS_MAX {
         return Err(invalid(FIELD, format!("{} ports; at most {FORWARDS_MAX} are allowed", ports.len())));
     }
     if ports.iter().any(|it| it.from.port == 0 || it.to == 0) {
-        return Err(invalid(FIELD, "there is no port 0"));
+        return Err(invalid(FIELD, reworded!("port 0 does not exist; give 1 to 65535", was "there is no port 0")));
     }
     // A container must not publish a member's port: while the member restarts, its traffic would reach the container.
     let addresses = state.members().flat_map(|member| {
@@ -151,11 +159,17 @@ fn ports(state: &State, spec: &ContainerSpec) -> Result<(), Rejected> {
         .collect();
     let taken = |it: &PortForward| of_members.get(&it.from.port).filter(|_| it.from.protocol == Protocol::Tcp);
     if let Some((at, name)) = ports.iter().find_map(|it| Some((it.from, taken(it)?))) {
-        return Err(invalid(FIELD, format!("port {at} is that of member {name}; publish another one")));
+        return Err(invalid(
+            FIELD,
+            reworded!("port {at} is used by member {name}; publish another port", was "port {at} is that of member {name}; publish another one"),
+        ));
     }
     let mut seen = BTreeSet::new();
     match ports.iter().find(|it| !seen.insert(it.from)) {
-        Some(twice) => Err(invalid(FIELD, format!("port {} of the node is named twice", twice.from))),
+        Some(twice) => Err(invalid(
+            FIELD,
+            reworded!("port {} of the node is published twice", was "port {} of the node is named twice", twice.from),
+        )),
         None => Ok(()),
     }
 }
@@ -166,7 +180,10 @@ pub(in crate::apply) fn failover(budget: Budget) -> Result<(), Rejected> {
         return Err(invalid("failover.max", format!("{max} is above {RESTARTS_MAX}")));
     }
     if budget.period.is_some_and(|period| period == Span::ZERO || period > BUDGET_PERIOD_MAX) {
-        return Err(invalid("failover.period", "failovers are counted in a period of at most 30 days, not of nothing"));
+        return Err(invalid(
+            "failover.period",
+            reworded!("the period must be longer than 0 and at most 30 days", was "failovers are counted in a period of at most 30 days, not of nothing"),
+        ));
     }
     Ok(())
 }
@@ -176,10 +193,13 @@ fn restart(budget: Budget) -> Result<(), Rejected> {
         return Err(invalid("restart.max", format!("{max} is above {RESTARTS_MAX}")));
     }
     if let Some(period) = budget.period.filter(|period| *period > BUDGET_PERIOD_MAX) {
-        return Err(invalid("restart.period", format!("{} is above 30 days", period.stored())));
+        return Err(invalid("restart.period", about_time(period, "is above 30 days")));
     }
     if budget.max != Some(0) && budget.period == Some(Span::ZERO) {
-        return Err(invalid("restart.period", "restarts are counted in a period; it cannot be zero"));
+        return Err(invalid(
+            "restart.period",
+            reworded!("the period must be longer than 0", was "restarts are counted in a period; it cannot be zero"),
+        ));
     }
     Ok(())
 }
@@ -239,7 +259,7 @@ fn application_templates(state: &State, spec: &ContainerSpec) -> Result<(), Reje
         return Err(invalid(FIELD, problem));
     }
     if state.template(&spec.template).is_some_and(|template| template.kind == TemplateKind::Application) {
-        let problem = format!("{} is an application template; they are laid over one of an OS", spec.template);
+        let problem = reworded!("{} is an application template; name an OS template here, and this one under application_templates", was "{} is an application template; they are laid over one of an OS", spec.template);
         return Err(invalid("template", problem));
     }
     let mut seen = BTreeSet::new();
@@ -248,7 +268,7 @@ fn application_templates(state: &State, spec: &ContainerSpec) -> Result<(), Reje
         if template.kind != TemplateKind::Application {
             return Err(invalid(
                 FIELD,
-                format!("{name} is the template of an OS; only those of applications are laid over one"),
+                reworded!("{name} is an OS template; only application templates can be laid over another", was "{name} is the template of an OS; only those of applications are laid over one"),
             ));
         }
         if template.path.is_empty() {
@@ -299,8 +319,7 @@ fn disk(state: &State, spec: &ContainerSpec) -> Result<(), Rejected> {
     // A system gets an image on other storages too, where their file system cannot hold its files.
     let kind = kind.filter(|_| spec.privileges == Privileges::Program);
     if let Some(kind) = kind.filter(|kind| !kind.has_sizes()) {
-        let problem = format!(
-            "storage {} is of kind {}, which gives areas no size; loop, mirror and rbd do",
+        let problem = reworded!("storage {} is of kind {}, which cannot limit volumes; use loop, mirror or rbd", was "storage {} is of kind {}, which gives areas no size; loop, mirror and rbd do",
             spec.storage,
             kind.word()
         );
@@ -311,8 +330,7 @@ fn disk(state: &State, spec: &ContainerSpec) -> Result<(), Rejected> {
 /// Checks the limit of a container, which has the same bounds as that of the cluster.
 fn pause_max(pause: Span) -> Result<(), Rejected> {
     if pause != Span::ZERO && !(Span::millis(100)..=Span::seconds(10 * 60)).contains(&pause) {
-        let pause = pause.stored();
-        let problem = format!("{pause} is not between 0.1 s and ten minutes; 0 takes the limit of the cluster");
+        let problem = about_time(pause, "is not between 0.1 s and ten minutes; 0 takes the limit of the cluster");
         return Err(invalid("pause_max", problem));
     }
     Ok(())

@@ -8,7 +8,7 @@ mod node_report;
 mod settings;
 
 pub use backups::{backup_id, repository};
-pub(super) use backups::{fault, schedule, work};
+pub(super) use backups::{fault, schedule, stored_fault, work};
 pub use container::health;
 pub(super) use container::{failover, resources, spec};
 pub(super) use node_report::{facts, receiver, report, tidied};
@@ -18,9 +18,11 @@ pub(super) use settings::settings;
 use std::collections::BTreeMap;
 
 use super::{Rejected, invalid};
+use crate::command::{RefusalText, reworded};
 use crate::model::failures::Budget;
 use crate::model::lease::LeaseTerms;
 use crate::model::member::{self, ADDRESSES_PER_MEMBER_MAX};
+use crate::model::reason::{StoredReason, Words as _};
 use crate::model::template::{PLAIN_HTTP, TemplateDefaults};
 use crate::model::time::Span;
 
@@ -61,10 +63,16 @@ fn command(command: &[Box<str>]) -> Result<(), Rejected> {
         return Err(invalid("command", format!("{} arguments; at most {ITEMS_MAX} are allowed", command.len())));
     }
     if command.first().is_some_and(|program| program.is_empty()) {
-        return Err(invalid("command", "the program's name is empty"));
+        return Err(invalid(
+            "command",
+            reworded!("the first word is empty; it must be the program", was "the program's name is empty"),
+        ));
     }
     if command.iter().any(|argument| argument.contains('\0')) {
-        return Err(invalid("command", "an argument holds a NUL"));
+        return Err(invalid(
+            "command",
+            reworded!("an argument contains a NUL byte, which programs cannot receive", was "an argument holds a NUL"),
+        ));
     }
     bounded("command", command.iter().map(|argument| argument.len() + 1).sum())
 }
@@ -78,10 +86,16 @@ fn environment(environment: &BTreeMap<String, String>) -> Result<(), Rejected> {
     }
     for (key, value) in environment {
         if key.is_empty() || key.contains(['=', '\0']) {
-            return Err(invalid("environment", format!("{key:?} cannot name a variable")));
+            return Err(invalid(
+                "environment",
+                reworded!("{key:?} is not a variable name; a name is not empty and has no `=`", was "{key:?} cannot name a variable"),
+            ));
         }
         if value.contains('\0') {
-            return Err(invalid("environment", format!("the value of {key} holds a NUL")));
+            return Err(invalid(
+                "environment",
+                reworded!("the value of {key} contains a NUL byte, which programs cannot receive", was "the value of {key} holds a NUL"),
+            ));
         }
     }
     bounded("environment", environment.iter().map(|(key, value)| key.len() + value.len() + 2).sum())
@@ -102,14 +116,22 @@ pub(super) fn origin(origin: &str) -> Result<(), Rejected> {
     let reference = origin.strip_prefix(PLAIN_HTTP).unwrap_or(origin);
     match origin.len() <= LINE_MAX && origin.bytes().all(|it| it.is_ascii_graphic()) && !reference.starts_with('/') {
         true => Ok(()),
-        false => Err(invalid("origin", format!("{origin:?} names no image of a registry, as host/name@sha256:…"))),
+        false => Err(invalid(
+            "origin",
+            reworded!("{origin:?} is not an image reference; write it as host/name@sha256:…", was "{origin:?} names no image of a registry, as host/name@sha256:…"),
+        )),
     }
 }
 
 /// Checks an architecture: one short word, as kernels name it.
 pub(super) fn architecture(name: &str) -> Result<(), Rejected> {
     let fits = name.len() <= 32 && name.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_');
-    let problem = || invalid("architecture", format!("{name:?} is none, as `uname -m` prints it"));
+    let problem = || {
+        invalid(
+            "architecture",
+            reworded!("{name:?} is not an architecture; give the output of `uname -m`, for example x86_64", was "{name:?} is none, as `uname -m` prints it"),
+        )
+    };
     if fits { Ok(()) } else { Err(problem()) }
 }
 
@@ -146,7 +168,12 @@ fn absolute(working_dir: &str) -> Result<(), Rejected> {
 fn pace(field: &'static str, span: Option<Span>) -> Result<(), Rejected> {
     match span.filter(|span| *span < PACE_MIN || *span > GRACE_MAX) {
         None => Ok(()),
-        Some(span) => Err(invalid(field, format!("{} is not between {} and 1 hour", span.stored(), PACE_MIN.stored()))),
+        Some(span) => Err(invalid(
+            field,
+            RefusalText::worded(|wording| {
+                format!("{} is not between {} and 1 hour", span.words(wording), PACE_MIN.words(wording))
+            }),
+        )),
     }
 }
 
@@ -161,7 +188,7 @@ fn failures(field: &'static str, failures: Option<u32>) -> Result<(), Rejected> 
 fn budget(field: &'static str, budget: Budget) -> Result<(), Rejected> {
     let period = budget.period.unwrap_or(BUDGET_PERIOD_MAX);
     let fits = budget.max.unwrap_or(0) <= RESTARTS_MAX && period > Span::ZERO && period <= BUDGET_PERIOD_MAX;
-    let problem = format!("at most {RESTARTS_MAX}, in a period of at most 30 days and not of nothing");
+    let problem = reworded!("at most {RESTARTS_MAX} are allowed, in a period longer than 0 and at most 30 days", was "at most {RESTARTS_MAX}, in a period of at most 30 days and not of nothing");
     if fits { Ok(()) } else { Err(invalid(field, problem)) }
 }
 
@@ -190,6 +217,11 @@ pub(super) fn failure_domain(domain: &str) -> Result<(), Rejected> {
 
 pub(super) fn reason(reason: &str) -> Result<(), Rejected> {
     line("reason", reason, LINE_MAX)
+}
+
+/// A reason that is no sentence comes from the leader, which has made the words of nodes fit. Its wording must decide nothing.
+pub(super) fn stored_reason(stored: &StoredReason) -> Result<(), Rejected> {
+    stored.sentence().map_or(Ok(()), reason)
 }
 
 pub(super) fn version(version: &str) -> Result<(), Rejected> {
@@ -244,7 +276,13 @@ pub(super) fn terms(terms: LeaseTerms) -> Result<(), Rejected> {
     check(heartbeat >= Span::millis(20), "terms.heartbeat", "must be at least 20 ms")?;
     check(heartbeat * 2 <= lease, "terms.heartbeat", "a lease must outlive two heartbeats")?;
     check(kill <= Span::seconds(120), "terms.kill", "must be at most 120 s")?;
-    check(kill > Span::ZERO, "terms.kill", "ending everything takes time")?;
+    if kill == Span::ZERO {
+        let problem = reworded!(
+            "must be longer than 0, because killing all containers takes time",
+            was "ending everything takes time"
+        );
+        return Err(invalid("terms.kill", problem));
+    }
     check(margin <= Span::seconds(10), "terms.margin", "must be at most 10 s")?;
     check(drift_ppm <= 100_000, "terms.drift_ppm", "must be at most 100000 (10 %)")
 }

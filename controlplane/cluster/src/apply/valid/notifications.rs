@@ -1,7 +1,7 @@
 //! Limits of notification targets. No refusal repeats a value, because most are secrets.
 
 use crate::apply::invalid;
-use crate::command::Rejected;
+use crate::command::{RefusalText, Rejected, reworded};
 use crate::model::notification::{Channel, Transport};
 use crate::model::time::Span;
 
@@ -11,7 +11,7 @@ const LIST_MAX: usize = 16;
 const PING_MIN: Span = Span::seconds(1);
 const PING_MAX: Span = Span::seconds(24 * 60 * 60);
 
-fn ensure(holds: bool, field: &'static str, problem: &str) -> Result<(), Rejected> {
+fn ensure(holds: bool, field: &'static str, problem: impl Into<RefusalText>) -> Result<(), Rejected> {
     if holds { Ok(()) } else { Err(invalid(field, problem)) }
 }
 
@@ -34,7 +34,11 @@ pub(in crate::apply) fn channel(channel: &Channel) -> Result<(), Rejected> {
     ensure(is_line(address) && !address.contains(' '), "address", "has spaces, or more than 2,048 bytes")?;
     if let Transport::Program(name) = transport {
         let is_name = is_word(name, "._-") && !name.starts_with('.');
-        ensure(is_name, "address", "names a program without its folder, as in program:page.sh")?;
+        ensure(
+            is_name,
+            "address",
+            reworded!("names a program without its directory, as in program:page.sh", was "names a program without its folder, as in program:page.sh"),
+        )?;
         ensure(login.is_empty(), "login", "is not for programs")?;
     } else {
         ensure(!channel.server().contains('@'), "address", "has a user name; give that as the login")?;

@@ -2,7 +2,7 @@
 
 use super::{GRACE_MAX, MEMORY_MIN, budget, failures, pace, terms};
 use crate::apply::invalid;
-use crate::command::Rejected;
+use crate::command::{Rejected, reworded};
 use crate::model::container::Class;
 use crate::model::resources::Resources;
 use crate::model::settings::Settings;
@@ -28,7 +28,11 @@ pub(in crate::apply) fn settings(settings: &Settings) -> Result<(), Rejected> {
         budget("budgets.restarts", budgets.restarts)?;
         budget("budgets.failovers", budgets.failovers)?;
     }
-    check(settings.handover_budget > Span::ZERO, "handover_budget", "stopping takes time")?;
+    if settings.handover_budget == Span::ZERO {
+        let problem =
+            reworded!("must be longer than 0, because stopping a container takes time", was "stopping takes time");
+        return Err(invalid("handover_budget", problem));
+    }
     check(settings.handover_budget <= Span::seconds(10 * 60), "handover_budget", "must be at most ten minutes")?;
     let pauses = Span::millis(100)..=Span::seconds(10 * 60);
     check(pauses.contains(&settings.pause_max), "pause_max", "must lie within 0.1 s and ten minutes")?;

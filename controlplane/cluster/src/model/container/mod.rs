@@ -22,6 +22,7 @@ use super::time::{Span, WallTime};
 use crate::level::Level;
 use crate::model::digest::{StableHash, added};
 use crate::model::names::{Ids, Names, Tell};
+use crate::model::reason::{Reason, StoredReason};
 
 pub use self::links::AddressedLink;
 pub(crate) use self::links::{chosen_hardware, interface_places};
@@ -213,9 +214,9 @@ pub enum Unplaced {
     /// Stopped, to be started again on the same or another node.
     Moving { from: NodeId },
     /// Its budgets are spent, or an operator holds it. `container unhold` starts it again.
-    Held { reason: Arc<str> },
+    Held { reason: StoredReason },
     /// Its node could not keep it running, so it moves to another one.
-    GivenUp { on: NodeId, reason: Arc<str> },
+    GivenUp { on: NodeId, reason: StoredReason },
     /// Its probes failed, so its node stopped it.
     Unhealthy { on: NodeId, reason: Arc<str> },
     /// Its node reboots or is about to register. It starts there as soon as it can, and elsewhere only from `until` on.
@@ -228,7 +229,7 @@ pub enum Unplaced {
 pub struct StartFailure {
     pub node: NodeId,
     pub at: WallTime,
-    pub reason: Arc<str>,
+    pub reason: StoredReason,
 }
 
 impl StartFailure {
@@ -430,12 +431,21 @@ impl fmt::Display for Exit {
 impl Unplaced {
     /// Whether it lost its place without a request.
     pub fn is_failure(&self) -> bool {
-        match self {
-            Unplaced::Displaced { .. } | Unplaced::Ended { .. } | Unplaced::Unhealthy { .. } => true,
-            Unplaced::StartFailed { .. } | Unplaced::GivenUp { .. } => true,
-            Unplaced::New | Unplaced::Stopped | Unplaced::Moving { .. } | Unplaced::Held { .. } => false,
-            Unplaced::AwaitsNode { .. } => false,
-        }
+        self.failure(&Ids).is_some()
+    }
+
+    /// Returns the failure that has cost the container its place, if one has.
+    pub(crate) fn failure(&self, names: &impl Names) -> Option<Reason> {
+        let name = |node: &NodeId| names.node_name(*node);
+        Some(match self {
+            Unplaced::Displaced { from } => Reason::Displaced { node: name(from) },
+            Unplaced::Ended { on, exit } => Reason::Ended { node: name(on), exit: *exit },
+            Unplaced::Unhealthy { on, reason } => Reason::Unhealthy { node: name(on), fault: Arc::clone(reason) },
+            Unplaced::StartFailed { on, reason } => Reason::StartFailed { node: name(on), fault: Arc::clone(reason) },
+            Unplaced::GivenUp { on, reason } => Reason::GivenUp { node: name(on), cause: reason.cause() },
+            Unplaced::New | Unplaced::Stopped | Unplaced::Moving { .. } | Unplaced::Held { .. } => return None,
+            Unplaced::AwaitsNode { .. } => return None,
+        })
     }
 }
 
@@ -443,17 +453,11 @@ impl Tell for Unplaced {
     fn tell(&self, names: &impl Names, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Unplaced::New => f.write_str("new"),
-            Unplaced::Displaced { from } => write!(f, "displaced from {}", names.node_name(*from)),
-            Unplaced::Ended { on, exit } => write!(f, "ended on {}: {exit}", names.node_name(*on)),
-            Unplaced::StartFailed { on, reason } => write!(f, "could not start on {}: {reason}", names.node_name(*on)),
             Unplaced::Stopped => f.write_str("stopped"),
             Unplaced::Moving { from } => write!(f, "moving from {}", names.node_name(*from)),
             Unplaced::Held { reason } => write!(f, "held: {reason}"),
             Unplaced::AwaitsNode { node, .. } => write!(f, "waits for the return of {}", names.node_name(*node)),
-            Unplaced::Unhealthy { on, reason } => write!(f, "unhealthy on {}: {reason}", names.node_name(*on)),
-            Unplaced::GivenUp { on, reason } => {
-                write!(f, "{} could not keep it running: {reason}", names.node_name(*on))
-            }
+            failed => failed.failure(names).map_or(Ok(()), |failure| write!(f, "{failure}")),
         }
     }
 }

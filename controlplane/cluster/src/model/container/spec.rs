@@ -19,6 +19,7 @@ use crate::model::live::Moves;
 use crate::model::network::Attachment;
 use crate::model::port::PortForward;
 use crate::model::privileges::Privileges;
+use crate::model::reason::Reason;
 use crate::model::resources::Resources;
 use crate::model::service::MemberOf;
 use crate::model::time::Span;
@@ -304,11 +305,11 @@ impl ContainerSpec {
     }
 
     /// Errs if `path` lies on one of its shared disks or folders, which a rescue does not mount.
-    pub fn check_path_at_rest(&self, path: &str) -> Result<(), String> {
+    pub fn check_path_at_rest(&self, path: &str) -> Result<(), Reason> {
         let parts = |path| str::split(path, '/').filter(|part| !["", "."].contains(part)).collect::<Vec<_>>();
 
         match self.mount_points().find(|point| parts(path).starts_with(&parts(point))) {
-            Some(point) => Err(format!("{point} is mounted only while {} runs; start it first", self.name)),
+            Some(point) => Err(Reason::MountedOnlyWhileRunning { path: point.into(), container: self.name.clone() }),
             None => Ok(()),
         }
     }

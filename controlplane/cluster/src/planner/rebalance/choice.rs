@@ -13,6 +13,7 @@ use crate::model::ids::{Name, NodeId, Revision};
 use crate::model::live::Moves;
 use crate::model::names::Names as _;
 use crate::model::node::{Intent, Node, Role};
+use crate::model::reason::Reason;
 use crate::model::rebalancing::Pass;
 use crate::planner::movers::Mover;
 use crate::planner::{Blocker, Draft, capacity, siblings};
@@ -89,12 +90,18 @@ pub(super) fn best(draft: &Draft, rules: Rules) -> Option<Choice> {
 pub(super) fn blockers(draft: &Draft, rules: Rules) -> Vec<Blocker> {
     let mut search = Search::new(draft, rules);
     let blocker = |(mover, why): (Mover, Why)| {
-        let text = format!("{}, and {}", why.told(&draft.scratch, mover.from), search.repair(&mover, &why).err()??);
+        let text = format!("{}, and {}", why.reason(&draft.scratch, mover.from), search.repair(&mover, &why).err()??);
         let remedy = match &mover.group {
             Some(group) => format!("`quoratectl group move {}`", group.name),
             None => format!("`quoratectl container move {}`", mover.first().spec.name),
         };
-        Some(Blocker { container: mover.first().spec.name.clone(), stays_on: Some(mover.from), text, remedy })
+        Some(Blocker {
+            container: mover.first().spec.name.clone(),
+            stays_on: Some(mover.from),
+            text,
+            remedy,
+            awaits_sibling: false,
+        })
     };
     Search::new(draft, rules).misplaced().into_iter().filter_map(blocker).collect()
 }
@@ -127,10 +134,11 @@ enum Why {
 }
 
 impl Why {
-    fn told(&self, state: &State, from: NodeId) -> String {
+    fn reason(&self, state: &State, from: NodeId) -> Reason {
+        let node = state.node_name(from);
         match self {
-            Why::Standby => format!("{} is a standby node", state.node_name(from)),
-            Why::Shares(group) => format!("{} has several of anti-affinity group {group}", state.node_name(from)),
+            Why::Standby => Reason::IsStandby { node },
+            Why::Shares(group) => Reason::SharesNode { node, group: group.clone() },
         }
     }
 }
@@ -184,7 +192,7 @@ impl<'a> Search<'a> {
         better.sort_by_key(|(_, there)| (there.copies_lacking, there.role, there.tier, there.sharing));
         let mut obstacle = None;
         for (target, there) in better {
-            match self.choose(mover, target, there, why.told(self.state, mover.from)) {
+            match self.choose(mover, target, there, why.reason(self.state, mover.from)) {
                 Ok(choice) => return Ok(choice),
                 Err(text) => {
                     obstacle = obstacle.or(Some(format!("it cannot go to {}: {text}", self.state.node_name(target))))
@@ -229,13 +237,12 @@ impl<'a> Search<'a> {
             for (_, mover, target) in moves {
                 let (here, there) = (self.standing(&mover, source), self.standing(&mover, target));
                 let percent = |node: &Node| load(node, self.used[&node.id]) / 10;
-                let why = format!(
-                    "{} is loaded to {} %, {} to {} %",
-                    source.name,
-                    percent(source),
-                    target.name,
-                    percent(target)
-                );
+                let why = Reason::UnevenLoad {
+                    source: source.name.clone(),
+                    source_percent: percent(source),
+                    target: target.name.clone(),
+                    target_percent: percent(target),
+                };
                 let is_as_good =
                     there.tier <= here.tier && there.sharing.0 <= here.sharing.0 && there.sharing.1 <= here.sharing.1;
                 if is_as_good && let Ok(choice) = self.choose(&mover, target.id, there, why) {
@@ -246,7 +253,7 @@ impl<'a> Search<'a> {
         None
     }
 
-    fn choose(&mut self, mover: &Mover, target: NodeId, there: Standing, why: String) -> Result<Choice, String> {
+    fn choose(&mut self, mover: &Mover, target: NodeId, there: Standing, why: Reason) -> Result<Choice, String> {
         let group = self.state.group_of(mover.first());
         match mover.last_decision(self.state) {
             Some((at, Trigger::Rebalance { .. })) if self.rules.begun.is_some_and(|begun| at > begun) => {
@@ -264,8 +271,12 @@ impl<'a> Search<'a> {
             _ if there.copies_lacking > 0 => return Err("the node has no copy of its mirror".to_owned()),
             _ => {}
         }
-        let decision =
-            mover.decide(self.draft, target, Trigger::Rebalance { why: why.into() }, self.rules.live_only)?;
+        let decision = mover.decide(
+            self.draft,
+            target,
+            Trigger::Rebalance { why: self.state.storable(&why) },
+            self.rules.live_only,
+        )?;
         self.rehearsals += 1;
         if self.rehearsals > REHEARSALS_MAX {
             return Err("several moves before it would use up the failover capacity".to_owned());

@@ -11,15 +11,15 @@ use self::choice::{Choice, Rules};
 use super::movers::{Mover, is_on_its_way};
 use super::{Blocker, Draft, Observed};
 use crate::command::Command;
-use crate::model::alarm::{Alarm, AlarmKind};
+use crate::model::alarm::{Alarm, AlarmKind, AlarmText};
 use crate::model::names::Names as _;
 use crate::model::node::{Intent, Node, Role};
+use crate::model::reason::Reason;
 use crate::model::rebalancing::{Pass, RebalanceCommand, RebalanceMove};
 use crate::model::rejection::Rejection;
 use crate::model::time::Span;
 use crate::query::placement;
 use crate::query::readiness::{Readiness, readiness};
-use crate::query::updates::one_line;
 use crate::state::{Claim, State};
 
 /// Time after which a pass gives up waiting for a move. Longer than every budget of a handover.
@@ -32,8 +32,10 @@ pub(super) fn take_step(draft: &mut Draft) {
     match rebalancing.pass {
         Some(pass) => {
             if let Some(outcome) = step_of_pass(draft, pass, rebalancing.last_move.filter(|_| pass.moves > 0)) {
-                let moves = if pass.moves == 1 { "1 move".to_owned() } else { format!("{} moves", pass.moves) };
-                let outcome = one_line(&format!("{moves}; {outcome}"));
+                let outcome = draft.scratch.storable(&match pass.moves {
+                    1 => Reason::AfterOneMove { cause: outcome.into() },
+                    moves => Reason::AfterMoves { moves, cause: outcome.into() },
+                });
                 draft.propose(Command::Rebalance(RebalanceCommand::End { outcome }), None);
             }
         }
@@ -45,29 +47,29 @@ pub(super) fn take_step(draft: &mut Draft) {
 }
 
 /// Returns how the pass ends, if it does.
-fn step_of_pass(draft: &mut Draft, pass: Pass, last: Option<RebalanceMove>) -> Option<String> {
+fn step_of_pass(draft: &mut Draft, pass: Pass, last: Option<RebalanceMove>) -> Option<Reason> {
     let state = &draft.scratch;
     if let Some((last, moved)) = last.and_then(|last| Some((last, state.container(last.container)?))) {
-        let (name, to) = (&moved.spec.name, state.node_name(last.to));
+        let (container, node) = (moved.spec.name.clone(), state.node_name(last.to));
         if is_on_its_way(draft, moved) {
-            return (!last.begun.is_within(MOVE_MAX, draft.now))
-                .then(|| format!("the move of {name} to {to} is stuck"));
+            return (!last.begun.is_within(MOVE_MAX, draft.now)).then_some(Reason::MoveIsStuck { container, node });
         }
         if moved.assignment().is_none_or(|held| held.node != last.to) {
-            return Some(format!("{name} has not arrived on {to}; see `quoratectl container why {name}`"));
+            return Some(Reason::NotArrived { container, node });
         }
         if let Readiness::Failed(_) = readiness(state, moved) {
-            return Some(format!("the health checks of {name} fail on {to}; see `quoratectl container why {name}`"));
+            return Some(Reason::UnreadyAfterMove { container, node });
         }
     }
     if pass.moves >= Pass::MOVES_MAX {
-        return Some("that is the limit of one pass".to_owned());
+        return Some(Reason::PassLimit);
     }
     let Some(choice) = choice::best(draft, Rules::of(pass)) else {
-        let stays = |it: &Blocker| format!("{} stays where it is: {}", it.container, it.text);
-        return Some(
-            choice::blockers(draft, Rules::of(pass)).first().map_or("nothing is left to do".to_owned(), stays),
-        );
+        let stays = |it: &Blocker| Reason::Stays {
+            container: it.container.clone(),
+            blocker: Reason::reported(&it.text).into(),
+        };
+        return Some(choice::blockers(draft, Rules::of(pass)).first().map_or(Reason::NothingLeft, stays));
     };
     send(draft, choice);
     None
@@ -108,7 +110,8 @@ pub fn misplaced(state: &State) -> Vec<Alarm> {
     let remedy = "`quoratectl cluster rebalance --plan` shows the repair";
     let shared = choice::crowded(state).map(|(group, node, count)| {
         let node = state.node_name(node);
-        let text = format!("{count} containers of anti-affinity group {group} share {node}; {remedy}");
+        let text =
+            AlarmText::new(format!("{count} containers of anti-affinity group {group} share {node}")).then(remedy);
         AlarmKind::MISPLACED.about(format_args!("{node}/{group}"), text)
     });
     let standbys = state.nodes().filter(|node| node.role == Role::Standby && node.up().is_some());
@@ -121,8 +124,13 @@ pub fn misplaced(state: &State) -> Vec<Alarm> {
         };
         let with_room = |mover: Mover| Some((active().find(|node| fits(&mover, node))?, mover));
         let (node, mover) = Mover::all_on(state, standby.id).find_map(with_room)?;
-        let text =
-            format!("{} runs on standby {} while {} has capacity; {remedy}", mover.name(), standby.name, node.name);
+        let text = AlarmText::new(format!(
+            "{} runs on standby {} while {} has capacity",
+            mover.name(),
+            standby.name,
+            node.name
+        ))
+        .then(remedy);
         Some(AlarmKind::MISPLACED.about(&standby.name, text))
     });
     shared.chain(used).take(ALARMS_MAX).collect()

@@ -97,7 +97,9 @@ fn pass(story: &mut TestCluster, observed: &planner::Observed) -> Vec<(String, N
 #[test]
 fn containers_leave_a_standby_node_and_each_other_with_the_fewest_moves() {
     let (mut story, _) = crowded(NODES[3], [spec("one")]);
-    assert!(misplaced(&story.state)[0].text.starts_with("one runs on standby node-4 while node-1 has capacity"));
+    assert!(
+        misplaced(&story.state)[0].text.to_string().starts_with("one runs on standby node-4 while node-1 has capacity")
+    );
     assert_eq!(pass(&mut story, &Default::default()), [("one".to_owned(), NODES[0])]);
     assert_eq!(misplaced(&story.state), []);
 
@@ -105,14 +107,14 @@ fn containers_leave_a_standby_node_and_each_other_with_the_fewest_moves() {
     assert_eq!(misplaced(&story.state)[0].id, "misplaced/node-1/web");
     assert_eq!(pass(&mut story, &Default::default()).len(), 2);
     assert_eq!(misplaced(&story.state), [], "four cannot be further apart on three nodes");
-    assert_eq!(&*story.state.rebalancing().outcome, "2 moves; nothing is left to do");
+    assert_eq!(story.state.rebalancing().outcome.to_string(), "2 moves; nothing is left to do");
 }
 
 #[test]
 fn container_that_may_not_move_is_named() {
     let (mut story, _) = crowded(NODES[3], [ContainerSpec { moves: Moves::Never, ..spec("one") }]);
     assert_eq!(pass(&mut story, &Default::default()), []);
-    assert!(story.state.rebalancing().outcome.ends_with("one is defined to move only on request"));
+    assert!(story.state.rebalancing().outcome.to_string().ends_with("one is defined to move only on request"));
 }
 
 #[test]
@@ -176,7 +178,7 @@ fn cluster_rebalances_only_what_has_survived_a_live_migration() {
     };
     set(&mut story, SettingsChange { rebalance_moves: Some(6), prefer_live: Some(true), ..Default::default() });
     assert_eq!(settle(&mut story, &calm), [], "neither has migrated yet");
-    has_ended(&mut story, crate::LastMigration::LostMemory { reason: "no file".into() });
+    has_ended(&mut story, crate::LastMigration::LostMemory { reason: crate::StoredReason::old("no file") });
     assert_eq!(settle(&mut story, &calm), []);
     has_ended(&mut story, crate::LastMigration::Succeeded);
     set(&mut story, SettingsChange { prefer_live: Some(false), ..Default::default() });
@@ -223,8 +225,8 @@ fn begin_update(stop_blocked: bool) -> Command {
     Command::Update(UpdateCommand::Begin { nodes: Arc::default(), options })
 }
 
-fn status(story: &TestCluster) -> (UpdateStatus, &str) {
-    story.state.updates().current.as_ref().map(|it| (it.status, &*it.fault)).expect("an update")
+fn status(story: &TestCluster) -> (UpdateStatus, String) {
+    story.state.updates().current.as_ref().map(|it| (it.status, it.fault.to_string())).expect("an update")
 }
 
 #[test]
@@ -233,7 +235,7 @@ fn update_waits_for_the_return_of_a_container_that_is_newer_than_itself() {
     story.done(begin_update(false));
     story.run(spec("late"));
     update(&mut story, None);
-    assert_eq!(status(&story), (UpdateStatus::Done, ""));
+    assert_eq!(status(&story), (UpdateStatus::Done, "".into()));
 }
 
 #[test]
@@ -243,7 +245,7 @@ fn update_takes_the_leader_last_stops_at_a_failure_and_brings_containers_back() 
     story.done(begin_update(false));
     story.refused(BEGIN);
     assert_eq!(update(&mut story, Some(NODES[2])), ["run n2", "reboot n2 with 0", "run n3"]);
-    assert_eq!(status(&story), (UpdateStatus::Failed, "code 1"));
+    assert_eq!(status(&story), (UpdateStatus::Failed, "code 1".into()));
     assert!(updates::alarm(&story.state).is_some());
     story.done(Command::Update(UpdateCommand::Resume));
     assert_eq!(
@@ -382,7 +384,7 @@ fn resumed_update_tries_a_held_container_on_the_repaired_node() {
     for node in [NODES[1], NODES[2]] {
         let (mut story, id) = held_by_update(node);
         update(&mut story, None);
-        assert_eq!((status(&story), story.on(id)), ((UpdateStatus::Done, ""), Some(node)));
+        assert_eq!((status(&story), story.on(id)), ((UpdateStatus::Done, "".into()), Some(node)));
     }
 }
 

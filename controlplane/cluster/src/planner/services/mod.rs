@@ -14,6 +14,7 @@ use crate::command::{Command, ServiceCommand};
 use crate::model::container::Container;
 use crate::model::ids::{ContainerId, Epoch, NodeId};
 use crate::model::node::Intent;
+use crate::model::reason::Reason;
 use crate::model::service::{BUCKETS, Backend, Bucket, FIRST_BUCKET, HeldBuckets, RuleMode, Service};
 use crate::model::time::{Span, WallTime};
 use crate::query::losses::lacks;
@@ -196,7 +197,11 @@ fn with_backends(draft: &Draft, all: &[Candidate], buckets: Vec<Bucket>) -> (Vec
     let (mut backends, mut places) = (Vec::new(), vec![None; all.len()]);
     for (place, it) in all.iter().enumerate().filter(|(place, _)| named[*place]) {
         places[place] = Some(backends.len() as u8);
-        let out = || it.backend.and_then(|backend| backend.out.clone()).unwrap_or_else(|| why_out(draft, it).into());
+        let out = || {
+            it.backend
+                .and_then(|backend| backend.out.clone())
+                .unwrap_or_else(|| draft.scratch.storable(&why_out(draft, it)))
+        };
         let (container, epoch): (ContainerId, Epoch) = (it.container.id, it.container.epoch);
         let (leaving, released) = (it.leaving, it.released || is_last(it));
         backends.push(Backend { container, epoch, out: (!owns[place]).then(out), leaving, released });
@@ -205,10 +210,10 @@ fn with_backends(draft: &Draft, all: &[Candidate], buckets: Vec<Bucket>) -> (Vec
     (backends, buckets.into_iter().map(|it| Bucket { owner: now(it.owner), earlier: now(it.earlier) }).collect())
 }
 
-fn why_out(draft: &Draft, candidate: &Candidate) -> String {
+fn why_out(draft: &Draft, candidate: &Candidate) -> Reason {
     match &candidate.backend_status {
-        BackendStatus::Ready if draft.observed.unheard.contains(&candidate.node) => "its node was not heard".to_owned(),
-        BackendStatus::Ready => "other backends come first by rank or weight".to_owned(),
-        backend_status => backend_status.to_string(),
+        BackendStatus::Ready if draft.observed.unheard.contains(&candidate.node) => Reason::BackendUnheard,
+        BackendStatus::Ready => Reason::BackendOutranked,
+        backend_status => backend_status.reason(),
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::dispatch::{Load, Wait, venue};
 use super::subjects;
-use crate::model::alarm::{Alarm, AlarmKind};
+use crate::model::alarm::{Alarm, AlarmKind, AlarmText};
 use crate::model::backup::{BackupTarget, Coverage, Subject, Work};
 use crate::model::time::WallTime;
 use crate::state::State;
@@ -53,7 +53,10 @@ pub fn alarms(state: &State, now: WallTime) -> Vec<Alarm> {
         let faults = subjects(state).filter_map(|it| Some((it, &state.coverage(name, it)?.verify_fault)));
         let failed = |(subject, fault): (Subject, _)| {
             let called = state.subject_name(subject);
-            (id(subject), format!("the backup of {called} on {name} failed its verification: {fault}"))
+            (
+                id(subject),
+                AlarmText::new(format!("the backup of {called} on {name} failed its verification")).because(fault),
+            )
         };
         alarms.extend(named(
             AlarmKind::BACKUP_VERIFY_FAILED,
@@ -66,7 +69,8 @@ pub fn alarms(state: &State, now: WallTime) -> Vec<Alarm> {
             let (called, count, note) = (state.subject_name(subject), coverage.inconclusive, &coverage.verify_note);
             (
                 id(subject),
-                format!("{count} verifications of {called} on {name} have proved nothing; the last was {note}"),
+                AlarmText::new(format!("{count} verifications of {called} on {name} have proved nothing"))
+                    .then(format!("the last was {note}")),
             )
         };
         alarms.extend(named(
@@ -76,7 +80,8 @@ pub fn alarms(state: &State, now: WallTime) -> Vec<Alarm> {
             &format!("could not be verified on {name}"),
         ));
         if !target.maintenance.fault.is_empty() {
-            let text = format!("the maintenance of backup target {name} has failed: {}", target.maintenance.fault);
+            let text = AlarmText::new(format!("the maintenance of backup target {name} has failed"))
+                .because(&target.maintenance.fault);
             alarms.push(AlarmKind::BACKUP_MAINTENANCE_FAILED.about(name, text));
         }
     }
@@ -87,33 +92,36 @@ pub fn alarms(state: &State, now: WallTime) -> Vec<Alarm> {
 fn named<T>(
     kind: AlarmKind,
     mut all: impl Iterator<Item = T>,
-    describe: impl Fn(T) -> (String, String),
+    describe: impl Fn(T) -> (String, AlarmText),
     rest: &str,
 ) -> Vec<Alarm> {
     let mut alarms: Vec<Alarm> =
         all.by_ref().take(NAMED_MAX).map(describe).map(|(id, text)| kind.about(id, text)).collect();
     let more = all.count();
-    alarms.extend(
-        (more > 0).then(|| kind.in_general(format!("{more} more {rest}; `quoratectl backup status` lists them"))),
-    );
+    alarms.extend((more > 0).then(|| {
+        kind.in_general(AlarmText::new(format!("{more} more {rest}")).then("`quoratectl backup status` lists them"))
+    }));
     alarms
 }
 
-fn smeared(state: &State, target: &BackupTarget, subject: Subject) -> String {
+fn smeared(state: &State, target: &BackupTarget, subject: Subject) -> AlarmText {
     let paused = match subject {
         Subject::Disk(id) => state.disk_with_id(id).and_then(|disk| Some(Subject::Container(disk.writer()?.0))),
         _ => Some(subject),
     };
-    format!(
-        "the newest backup of {} on {} is not crash-consistent: a database in it may be damaged; allow a longer pause or \
-         exclude the busy files with `quoratectl backup set {}`",
+    AlarmText::new(format!(
+        "the newest backup of {} on {} is not crash-consistent",
         state.subject_name(subject),
-        target.name,
-        paused.map_or("CONTAINER".to_owned(), |paused| state.subject_name(paused)),
-    )
+        target.name
+    ))
+    .because("a database in it may be damaged")
+    .then(format!(
+        "allow a longer pause or exclude the busy files with `quoratectl backup set {}`",
+        paused.map_or("CONTAINER".to_owned(), |paused| state.subject_name(paused))
+    ))
 }
 
-fn missing(state: &State, target: &BackupTarget, subject: Subject, now: WallTime) -> String {
+fn missing(state: &State, target: &BackupTarget, subject: Subject, now: WallTime) -> AlarmText {
     let (name, coverage) = (&target.name, state.coverage(&target.name, subject));
     let age = match coverage.and_then(|it| it.good.as_ref()).map(|good| now.since(good.at).as_millis() / 60_000) {
         None => "yet".to_owned(),
@@ -122,11 +130,11 @@ fn missing(state: &State, target: &BackupTarget, subject: Subject, now: WallTime
         Some(minutes) => format!("for {} hours", minutes / 60),
     };
     let why = match venue(state, &Work::Save { target: name.clone(), subject }, &Load::default()) {
-        Err(Wait::Stuck(why) | Wait::Queued(why) | Wait::Never(why)) => why,
+        Err(Wait::Stuck(why) | Wait::Queued(why) | Wait::Never(why)) => why.to_string(),
         Ok(_) => match coverage.filter(|it| !it.fault.is_empty()) {
             Some(coverage) => coverage.fault.to_string(),
             None => "its backup waits or still runs; see `quoratectl backup runs`".to_owned(),
         },
     };
-    format!("{} has had no good backup on {name} {age}: {why}", state.subject_name(subject))
+    AlarmText::new(format!("{} has had no good backup on {name} {age}", state.subject_name(subject))).because(why)
 }

@@ -12,7 +12,9 @@ use crate::model::container::{Container, Desired, Observed, Order, Placement, Un
 use crate::model::disk::{Disk, ReservationStage};
 use crate::model::ids::{ContainerId, Epoch, Name, NodeId};
 use crate::model::job::Job;
+use crate::model::names::Names as _;
 use crate::model::node::Node;
+use crate::model::reason::{Reason, StoredReason};
 use crate::model::time::WallTime;
 use crate::query::placement::feasible;
 use crate::query::volumes::{self, Owner};
@@ -28,16 +30,16 @@ pub struct Steps {
     /// By run.
     pub commands: BTreeMap<u64, Command>,
     /// Runs that wait for others.
-    pub queued: BTreeMap<u64, String>,
+    pub queued: BTreeMap<u64, Reason>,
     /// Runs that no node can carry out now. The caller decides for how long they may wait.
-    pub stuck: BTreeMap<u64, String>,
+    pub stuck: BTreeMap<u64, Reason>,
 }
 
 /// The reason why a run cannot begin.
 pub(super) enum Wait {
-    Queued(String),
-    Stuck(String),
-    Never(String),
+    Queued(Reason),
+    Stuck(Reason),
+    Never(Reason),
 }
 
 type Venue = Result<(NodeId, Epoch), Wait>;
@@ -48,23 +50,22 @@ pub fn steps(state: &State, now: WallTime) -> Steps {
         let Run { number, losses, ref work, .. } = **run;
         let command = match run.attempt {
             Some(_) if run.copy.is_some() => drills::step(state, run, now),
-            Some(attempt) => loss(state, work, attempt)
-                .map(|reason| Command::Backup(BackupCommand::Lose { run: number, losses, reason: reason.into() })),
-            None if state.is_going_off() => {
-                steps.queued.insert(number, "the cluster is shut down".to_owned()).and(None)
-            }
+            Some(attempt) => loss(state, work, attempt).map(|reason| {
+                Command::Backup(BackupCommand::Lose { run: number, losses, reason: state.storable(&reason) })
+            }),
+            None if state.is_going_off() => steps.queued.insert(number, Reason::ClusterIsShutDown).and(None),
             None if let Work::RestoreFiles(files) = work
                 && state.has_level(crate::level::REPAIRS)
                 && let Some(container) = state.container(files.container).filter(|it| it.rests()) =>
             {
                 match container.spec.check_path_at_rest(&files.to) {
-                    Err(fault) => Some(run.ending(fault)),
+                    Err(fault) => Some(run.failing(state, &fault)),
                     Ok(()) => Some(Command::BeginJob { container: container.id, job: Job::Rescue }),
                 }
             }
             None => match load.admit(state, work) {
                 Ok((node, epoch)) => Some(Command::Backup(BackupCommand::Begin { run: number, losses, node, epoch })),
-                Err(Wait::Never(fault)) => Some(run.ending(fault)),
+                Err(Wait::Never(fault)) => Some(run.failing(state, &fault)),
                 Err(Wait::Stuck(reason)) => steps.stuck.insert(number, reason).and(None),
                 Err(Wait::Queued(reason)) => {
                     // A maintenance run that was lost may have left a lock that shuts out all others.
@@ -83,9 +84,18 @@ pub fn steps(state: &State, now: WallTime) -> Steps {
 }
 
 impl Run {
-    /// Returns the command that ends it. `fault` is empty for a success.
-    pub fn ending(&self, fault: impl Into<Arc<str>>) -> Command {
-        let end = RunEnd { run: self.number, losses: self.losses, fault: fault.into(), ..RunEnd::default() };
+    /// Returns the command that ends it well.
+    pub fn passing(&self) -> Command {
+        self.ending(StoredReason::default())
+    }
+
+    /// Returns the command that ends it with `fault`.
+    pub fn failing(&self, state: &State, fault: &Reason) -> Command {
+        self.ending(state.storable(fault))
+    }
+
+    pub(crate) fn ending(&self, fault: StoredReason) -> Command {
+        let end = RunEnd { run: self.number, losses: self.losses, fault, ..RunEnd::default() };
         Command::Backup(BackupCommand::End(Box::new(end)))
     }
 }
@@ -123,11 +133,11 @@ impl Load {
 
     /// Counts the work as under way, unless it has to wait.
     pub fn admit(&mut self, state: &State, work: &Work) -> Venue {
-        let queued = |reason: &str| Err(Wait::Queued(reason.to_owned()));
+        let queued = |reason| Err(Wait::Queued(reason));
         let on_target = work.target().and_then(|target| self.by_target.get(target)).copied().unwrap_or(0);
         // Thousands of runs may wait, and the search for a node is the costly part.
         if matches!(work, Work::Save { .. }) && on_target >= PER_TARGET {
-            return queued("other backups come first");
+            return queued(Reason::OtherBackupsFirst);
         }
         let (node, epoch) = venue(state, work, self)?;
         let restores = |target| {
@@ -138,19 +148,17 @@ impl Load {
         let needs_lock = !matches!(work, Work::RestoreFiles(_));
         match work {
             _ if needs_lock && work.target().is_some_and(|target| self.tidied.contains(target)) => {
-                queued("the maintenance of its target is under way")
+                queued(Reason::TargetInMaintenance)
             }
-            _ if read_by(state, work).is_some_and(|it| self.read.contains(&it)) => {
-                queued("another backup or snapshot reads the same files")
-            }
-            Work::Save { .. } if self.by_node.get(&node) >= Some(&PER_NODE) => queued("other backups come first"),
-            Work::Tidy { target, .. } if on_target > 0 || restores(target) => queued("its target is in use"),
+            _ if read_by(state, work).is_some_and(|it| self.read.contains(&it)) => queued(Reason::FilesAreRead),
+            Work::Save { .. } if self.by_node.get(&node) >= Some(&PER_NODE) => queued(Reason::OtherBackupsFirst),
+            Work::Tidy { target, .. } if on_target > 0 || restores(target) => queued(Reason::TargetInUse),
             Work::Tidy { target, .. }
                 if state.backups().targets.get(target).is_some_and(|it| self.now < it.maintenance.held_until) =>
             {
-                queued("a run that was interrupted may still use its target")
+                queued(Reason::TargetMayBeInUse)
             }
-            Work::Verify { .. } if self.is_verifying => queued("another verification comes first"),
+            Work::Verify { .. } if self.is_verifying => queued(Reason::OtherVerificationFirst),
             _ => {
                 self.add(state, work, node);
                 Ok((node, epoch))
@@ -185,9 +193,9 @@ pub fn is_live(state: &State, container: &Container) -> bool {
 pub(super) fn venue(state: &State, work: &Work, load: &Load) -> Venue {
     let container = |id: &ContainerId| {
         let found = state.container(*id).filter(|it| it.desired != Desired::Deleted);
-        found.ok_or_else(|| Wait::Never("the container was deleted".to_owned()))
+        found.ok_or_else(|| Wait::Never(Reason::ContainerDeleted))
     };
-    let gone = || Wait::Never("the disk was removed".to_owned());
+    let gone = || Wait::Never(Reason::DiskRemoved);
     match work {
         Work::Save { subject: Subject::Container(id), .. } | Work::RemoveSnapshot { container: id, .. } => {
             at_files(state, container(id)?, load)
@@ -196,8 +204,8 @@ pub(super) fn venue(state: &State, work: &Work, load: &Load) -> Venue {
         Work::RestoreFiles(files) => {
             let (node, epoch) = for_files(state, container(&files.container)?)?;
             if files.replaces && state.has_level(WAYS_BACK) && !keeps_files(state, node) {
-                let node = crate::Names::node_name(state, node);
-                return Err(Wait::Never(format!("the agent of {node} would not keep the present files; upgrade it")));
+                let node = state.node_name(node);
+                return Err(Wait::Never(Reason::TooOldToKeepFiles { node }));
             }
             Ok((node, epoch))
         }
@@ -207,15 +215,15 @@ pub(super) fn venue(state: &State, work: &Work, load: &Load) -> Venue {
         Work::FillDisk(fill) => Ok((at_image(state, state.disk(&fill.disk).ok_or_else(gone)?, load)?, Epoch(0))),
         Work::Move(order) => for_move(state, container(&order.container)?, order, load),
         Work::Discard { storage, container, node, .. } if state.has_files_on(*container, storage, *node) => {
-            Err(Wait::Queued("the copy is being deleted".to_owned()))
+            Err(Wait::Queued(Reason::CopyIsBeingDeleted))
         }
         Work::Discard { container, failed_move: 0, .. }
             if state.mirrors_of((*container).into()).any(|it| it.copies.iter().any(|copy| !copy.is_current)) =>
         {
-            Err(Wait::Queued("the second copy of its new volume is being made".to_owned()))
+            Err(Wait::Queued(Reason::SecondCopyIsMade))
         }
         Work::Discard { storage, node, .. } => match (state.storage(storage), node) {
-            (None, _) => Err(Wait::Never("the storage was removed".to_owned())),
+            (None, _) => Err(Wait::Never(Reason::StorageRemoved)),
             (Some(storage), Some(node)) if storage.kind.is_local() || storage.kind.is_mirror() => {
                 Ok((able(state, *node)?, Epoch(0)))
             }
@@ -232,10 +240,10 @@ fn for_move(state: &State, container: &Container, order: &StorageMove, load: &Lo
     match able(state, order.node) {
         Err(Wait::Stuck(why) | Wait::Queued(why) | Wait::Never(why)) => Err(Wait::Never(why)),
         Ok(_) if order.is_final && container.desired != Desired::Stopped => {
-            Err(Wait::Never(format!("{name} was started meanwhile")))
+            Err(Wait::Never(Reason::StartedMeanwhile { container: name.clone() }))
         }
         Ok(_) if order.is_final && container.assignment().is_some() => {
-            Err(Wait::Queued(format!("{name} is being stopped")))
+            Err(Wait::Queued(Reason::IsBeingStopped { container: name.clone() }))
         }
         Ok(_) => at_files(state, container, load),
     }
@@ -245,7 +253,7 @@ fn for_files(state: &State, container: &Container) -> Venue {
     match state.open_rescue(container) {
         Some(held) => Ok((able(state, held.node)?, held.epoch)),
         None if container.desired == Desired::Stopped && state.has_level(crate::level::REPAIRS) => {
-            Err(Wait::Stuck(format!("the files of {} are being opened", container.spec.name)))
+            Err(Wait::Stuck(Reason::FilesAreOpened { container: container.spec.name.clone() }))
         }
         None => beside(state, container),
     }
@@ -264,16 +272,16 @@ fn beside(state: &State, container: &Container) -> Venue {
     match container.assignment().filter(|_| is_live(state, container)) {
         Some(held) => Ok((able(state, held.node)?, held.epoch)),
         None if container.desired == Desired::Running => {
-            Err(Wait::Stuck(format!("{} is being started or moved", container.spec.name)))
+            Err(Wait::Stuck(Reason::IsStartedOrMoved { container: container.spec.name.clone() }))
         }
-        None => Err(Wait::Never(format!("{} was stopped", container.spec.name))),
+        None => Err(Wait::Never(Reason::WasStopped { container: container.spec.name.clone() })),
     }
 }
 
 fn at_files(state: &State, container: &Container, load: &Load) -> Venue {
     let (name, storage) = (&container.spec.name, &container.spec.storage);
     if container.job.is_some() {
-        return Err(Wait::Queued(format!("a job works on the files of {name}")));
+        return Err(Wait::Queued(Reason::JobOnFiles { container: name.clone() }));
     }
     if is_live(state, container) {
         return beside(state, container);
@@ -284,7 +292,7 @@ fn at_files(state: &State, container: &Container, load: &Load) -> Venue {
         container.epoch == Epoch(0) || !is_held && state.nodes().any(|node| feasible(state, container, node.id).is_ok())
     };
     if container.assignment().is_some() || container.desired == Desired::Running && may_start() {
-        return Err(Wait::Stuck(format!("{name} is being started, stopped or moved")));
+        return Err(Wait::Stuck(Reason::IsInTransition { container: name.clone() }));
     }
     let is_local = state.storage(storage).is_some_and(|storage| storage.kind.is_local());
     let home = container.home.map(|home| able(state, home));
@@ -303,12 +311,10 @@ fn at_disk(state: &State, disk: &Disk, load: &Load) -> Venue {
     match disk.writer().and_then(|(holder, held)| Some((state.container(holder)?, held))) {
         Some((holder, held)) if held.stage == ReservationStage::Held && held.release.is_none() => beside(state, holder)
             .map(|(node, _)| (node, number))
-            .map_err(|_| Wait::Stuck(format!("disk {name} is being moved"))),
-        Some(_) => Err(Wait::Stuck(format!("disk {name} is being moved"))),
-        None if disk.job.is_some() => Err(Wait::Queued(format!("a job works on disk {name}"))),
-        None if disk.storage().is_none() => {
-            Err(Wait::Stuck(format!("disk {name} is a device, which is read only while a member holds it")))
-        }
+            .map_err(|_| Wait::Stuck(Reason::DiskIsMoved { disk: name.clone() })),
+        Some(_) => Err(Wait::Stuck(Reason::DiskIsMoved { disk: name.clone() })),
+        None if disk.job.is_some() => Err(Wait::Queued(Reason::JobOnDisk { disk: name.clone() })),
+        None if disk.storage().is_none() => Err(Wait::Stuck(Reason::DeviceNotHeld { disk: name.clone() })),
         None => Ok((at_image(state, disk, load)?, number)),
     }
 }
@@ -320,18 +326,18 @@ fn at_image(state: &State, disk: &Disk, load: &Load) -> Result<NodeId, Wait> {
 /// Returns the one node that can open a block device. `None` on other storages.
 fn at_volume(state: &State, owner: Owner<'_>) -> Option<Result<NodeId, Wait>> {
     owner.storage(state).filter(|storage| storage.kind.has_devices())?;
-    let none = || Wait::Stuck(format!("no node is up that can read {}", state.volume_name(owner.volume())));
+    let none = || Wait::Stuck(Reason::NoReader { volume: state.volume_name(owner.volume()) });
     Some(volumes::reader(state, owner).ok_or_else(none).and_then(|node| able(state, node)))
 }
 
 fn able(state: &State, node: NodeId) -> Result<NodeId, Wait> {
-    let stuck = |why: &str| Err(Wait::Stuck(format!("{} {why}", crate::Names::node_name(state, node))));
+    let name = || state.node_name(node);
     if state.node(node).and_then(|node| node.up()).is_none() {
-        return stuck("is down");
+        return Err(Wait::Stuck(Reason::NodeIsDown { node: name() }));
     }
     match state.node_report(node).is_some_and(|kept| kept.report.feature_level >= BACKUPS) {
         true => Ok(node),
-        false => stuck("runs an agent that is too old for backups; upgrade it"),
+        false => Err(Wait::Stuck(Reason::TooOldForBackups { node: name() })),
     }
 }
 
@@ -362,16 +368,16 @@ fn any(state: &State, storage: Option<&Name>, load: &Load) -> Result<NodeId, Wai
         (!node.accepts_new_work(), last_failure(node.id), is_old, load.by_node.get(&node.id).copied())
     };
     let none = || match storage {
-        Some(storage) => format!("no node is up that can use storage {storage} and has an agent that knows backups"),
-        None => "no node is up that has an agent that knows backups".to_owned(),
+        Some(storage) => Reason::NoNodeForStorage { storage: storage.clone() },
+        None => Reason::NoNodeForBackups,
     };
     state.nodes().filter(fits).min_by_key(rank).map(|node| node.id).ok_or_else(|| Wait::Stuck(none()))
 }
 
 /// Returns why the attempt can have no result any more.
-pub(crate) fn loss(state: &State, work: &Work, attempt: Attempt) -> Option<String> {
+pub(crate) fn loss(state: &State, work: &Work, attempt: Attempt) -> Option<Reason> {
     if state.node(attempt.node).and_then(|node| node.up()).is_none() {
-        return Some(format!("{} is down", crate::Names::node_name(state, attempt.node)));
+        return Some(Reason::NodeIsDown { node: state.node_name(attempt.node) });
     }
     // Its node may have got a frozen container back under the same epoch.
     let thawed =
@@ -380,10 +386,10 @@ pub(crate) fn loss(state: &State, work: &Work, attempt: Attempt) -> Option<Strin
     let now = match work {
         Work::Verify { .. } => return None,
         Work::Move(order) if state.node(order.node).and_then(|node| node.up()).is_none() => {
-            return Some(format!("{} is down", crate::Names::node_name(state, order.node)));
+            return Some(Reason::NodeIsDown { node: state.node_name(order.node) });
         }
         Work::Save { subject: Subject::Disk(id), .. } => state.disk_with_id(*id).map(|disk| Epoch(disk.number)),
         _ => state.container(work.container()?).map(|container| container.epoch),
     };
-    (now != Some(attempt.epoch) || is_elsewhere).then(|| "it was started, moved or deleted meanwhile".to_owned())
+    (now != Some(attempt.epoch) || is_elsewhere).then_some(Reason::EpochChanged)
 }

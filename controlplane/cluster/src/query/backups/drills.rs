@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use super::{BackupCommand, RunEnd};
 use crate::command::Command;
-use crate::model::backup::{BackupSpec, NOT_VERIFIED, Run};
+use crate::model::backup::{BackupSpec, Run};
 use crate::model::container::{Class, ContainerSpec, Desired, Observed, RestartCondition, RestartPolicy};
 use crate::model::ids::Name;
 use crate::model::names::Tell as _;
+use crate::model::reason::{Reason, StoredReason};
 use crate::model::time::{Span, WallTime};
 use crate::query::readiness::is_ready;
 use crate::state::State;
@@ -38,24 +39,24 @@ pub fn drill_spec(saved: &ContainerSpec, number: u64) -> ContainerSpec {
     }
 }
 
-/// Returns what the copy of `original` lacks, in words; empty if nothing. `read` names the disks whose backups were
-/// read.
-pub fn drill_note(original: &ContainerSpec, read: &[Name]) -> String {
+/// Returns what the copy of `original` lacks, if anything. `read` names the disks whose backups were read.
+pub fn drill_note(state: &State, original: &ContainerSpec, read: &[Name]) -> StoredReason {
     let disks = original.disks.iter().map(|it| match read.contains(&it.disk) {
-        true => format!("disk {} (its backup was read without an error)", it.disk),
-        false => format!("disk {}", it.disk),
+        true => Reason::ReadDisk { disk: it.disk.clone() },
+        false => Reason::Disk { disk: it.disk.clone() },
     });
     let folders = original.folders.iter().filter(|it| !it.read_only);
-    let lacks: Vec<String> = disks.chain(folders.map(|it| format!("write access to folder {}", it.folder))).collect();
-    if lacks.is_empty() { String::new() } else { format!("the copy ran without {}", lacks.join(" and ")) }
+    let lacks: Vec<Reason> = disks.chain(folders.map(|it| Reason::WriteAccess { folder: it.folder.clone() })).collect();
+    if lacks.is_empty() { StoredReason::default() } else { state.storable(&Reason::RanWithout { lacks }) }
 }
 
 /// Returns the end of a run whose copy does not work. That proves nothing if the copy lacks something.
-fn failure(run: &Run, fault: String) -> Command {
+fn failure(state: &State, run: &Run, fault: Reason) -> Command {
     if run.note.is_empty() {
-        return run.ending(fault);
+        return run.failing(state, &fault);
     }
-    let note = format!("{NOT_VERIFIED}: {}, and {fault}", run.note).into();
+    let cause = Reason::FailedWithout { lack: run.note.cause(), cause: fault.into() }.into();
+    let note = state.storable(&Reason::NotVerified { cause });
     let end = RunEnd { run: run.number, losses: run.losses, note, ..RunEnd::default() };
     Command::Backup(BackupCommand::End(Box::new(end)))
 }
@@ -63,13 +64,13 @@ fn failure(run: &Run, fault: String) -> Command {
 /// Returns the next command for a run that has its copy.
 pub(super) fn step(state: &State, run: &Run, now: WallTime) -> Option<Command> {
     let Some(copy) = run.copy.and_then(|id| state.container(id)).filter(|it| it.desired != Desired::Deleted) else {
-        return Some(run.ending("its copy was deleted"));
+        return Some(run.failing(state, &Reason::CopyDeleted));
     };
     let status = state.status(copy.id);
     let since = status.map_or(run.attempt?.begun, |status| status.started);
     if copy.job.is_some() {
         let is_late = copy.assignment().is_none() && now.since(since) > READY_WITHIN;
-        return is_late.then(|| run.ending("no node could restore it; it may need more capacity than any has"));
+        return is_late.then(|| run.failing(state, &Reason::CopyFoundNoNode));
     }
     let has_run = status.is_some_and(|it| !matches!(it.observed, Observed::Closed { end: crate::End::Done { .. } }));
     if copy.desired == Desired::Stopped && !has_run {
@@ -78,18 +79,17 @@ pub(super) fn step(state: &State, run: &Run, now: WallTime) -> Option<Command> {
     match (&copy.placement, status) {
         (crate::Placement::Unplaced { reason, .. }, _) if has_run => {
             let end = status.and_then(|it| if let Observed::Closed { end } = &it.observed { Some(end) } else { None });
-            let why = end.map_or_else(|| reason.told(state).to_string(), ToString::to_string);
-            Some(failure(run, format!("the restored copy did not keep running: {why}")))
+            let without_end = || Reason::reported(&reason.told(state).to_string());
+            let cause = end.map_or_else(without_end, |end| Reason::Closed { end: end.clone() });
+            Some(failure(state, run, Reason::CopyEnded { cause: cause.into() }))
         }
         (_, Some(status)) if status.observed == Observed::Running && now.since(since) <= READY_WITHIN => {
             let steady = if copy.spec.health.probes.is_empty() { STEADY_UNPROBED } else { STEADY };
-            (is_ready(state, copy) && now.since(since) >= steady).then(|| run.ending(""))
+            (is_ready(state, copy) && now.since(since) >= steady).then(|| run.passing())
         }
         _ => (now.since(since) > READY_WITHIN).then(|| {
-            let why = status
-                .and_then(|it| it.unready.as_deref())
-                .unwrap_or("it found no node, or its health checks did not pass");
-            failure(run, format!("the restored copy was not ready within 10 minutes: {why}"))
+            let fault = status.and_then(|it| it.unready.clone());
+            failure(state, run, fault.map_or(Reason::CopyNeverReady, |fault| Reason::CopyUnready { fault }))
         }),
     }
 }

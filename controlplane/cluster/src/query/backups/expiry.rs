@@ -24,7 +24,7 @@ impl State {
             }
             _ => false,
         });
-        copy.map(|copy| copy.spec.name.as_str().into()).or(run.map(|run| Arc::clone(&run.text)))
+        copy.map(|copy| copy.spec.name.as_str().into()).or(run.map(|run| run.text.to_string().into()))
     }
 }
 

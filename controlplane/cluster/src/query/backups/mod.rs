@@ -1,4 +1,4 @@
-//! Backups: their commands and events. The data is in `model::backup`, and the rules are in `apply::backups`. `schedule`
+//! Questions about backups. The data is in `model::backup`, and the rules are in `apply::backups`. `schedule`
 //! says which runs are due, `dispatch` where and when a run begins, `drills` judges a verification, `alarms` tells
 //! what is missing, and `expiry` removes replaced files. All of them take the time from their caller.
 
@@ -17,6 +17,7 @@ use crate::model::backup::{Subject, Work};
 use crate::model::disk::Disk;
 use crate::model::ids::{ContainerId, DiskId};
 use crate::model::names::Names;
+use crate::model::reason::Reason;
 use crate::state::State;
 
 pub use alarms::{alarms, is_overdue};
@@ -43,28 +44,41 @@ impl State {
         }
     }
 
-    /// Returns the work in words.
-    pub(crate) fn work_text(&self, work: &Work) -> String {
-        let name = |container: &ContainerId| self.container_name(*container);
-        match work {
-            Work::Save { target, subject } => format!("backup of {} to {target}", self.subject_name(*subject)),
-            Work::Verify { target, container } => format!("verification of {} on {target}", name(container)),
-            Work::Tidy { target, forget } if forget.is_empty() => format!("upkeep of {target}"),
-            Work::Tidy { target, .. } => format!("removal of backups from {target}"),
-            Work::Snapshot { container, name: it, .. } => format!("snapshot {it} of {}", name(container)),
-            Work::RemoveSnapshot { container, name: it } => format!("removal of snapshot {it} of {}", name(container)),
-            Work::Move(it) => {
-                format!("move of {} to storage {} on {}", name(&it.container), it.storage, self.node_name(it.node))
+    /// Returns the work with the names that things have now.
+    pub(crate) fn describe_work(&self, work: &Work) -> Reason {
+        let name = |container: ContainerId| self.container_name(container);
+        match work.clone() {
+            Work::Save { target, subject: Subject::Container(id) } => Reason::BackupOf { subject: name(id), target },
+            Work::Save { target, subject: Subject::Disk(id) } => {
+                let disk = self.disk_with_id(id).map_or(id.to_string(), |it| it.name.to_string());
+                Reason::DiskBackup { disk, target }
             }
-            Work::RestoreFiles(files) => format!("restore of {:?} into {}", files.to, name(&files.container)),
-            Work::FillDisk(fill) => format!("restore of disk {}", fill.disk),
+            Work::Save { target, subject: Subject::Cluster } => Reason::ManifestBackup { target },
+            Work::Verify { target, container } => Reason::VerificationOf { container: name(container), target },
+            Work::Tidy { target, forget } if forget.is_empty() => Reason::MaintenanceOf { target },
+            Work::Tidy { target, .. } => Reason::RemovalOfBackups { target },
+            Work::Snapshot { container, name: snapshot, .. } => {
+                Reason::SnapshotOf { snapshot, container: name(container) }
+            }
+            Work::RemoveSnapshot { container, name: snapshot } => {
+                Reason::RemovalOfSnapshot { snapshot, container: name(container) }
+            }
+            Work::Move(order) => Reason::MoveToStorage {
+                container: name(order.container),
+                storage: order.storage.clone(),
+                node: self.node_name(order.node),
+            },
+            Work::RestoreFiles(files) => {
+                Reason::RestoreOfPath { path: files.to.clone(), container: name(files.container) }
+            }
+            Work::FillDisk(fill) => Reason::RestoreOfDisk { disk: fill.disk.clone() },
             Work::Discard { container, storage, .. }
-                if self.container(*container).is_some_and(|it| it.desired != crate::Desired::Deleted)
-                    && self.backups().runs.values().all(|run| run.copy != Some(*container)) =>
+                if self.container(container).is_some_and(|it| it.desired != crate::Desired::Deleted)
+                    && self.backups().runs.values().all(|run| run.copy != Some(container)) =>
             {
-                format!("removal of what the move of {} has left on storage {storage}", name(container))
+                Reason::RemovalAfterMove { container: name(container), storage }
             }
-            Work::Discard { container, .. } => format!("removal of the files of verified copy {container}"),
+            Work::Discard { container, .. } => Reason::RemovalOfCopy { container },
         }
     }
 }

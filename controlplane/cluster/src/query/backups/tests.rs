@@ -49,8 +49,15 @@ fn restore(spec: Arc<ContainerSpec>) -> Command {
         origin: "".into(),
         is_copy: false,
     };
-    let creation =
-        Creation { spec, annotations: Arc::default(), job, home: None, run: None, note: "".into(), copy: None };
+    let creation = Creation {
+        spec,
+        annotations: Arc::default(),
+        job,
+        home: None,
+        run: None,
+        note: Default::default(),
+        copy: None,
+    };
     Command::Backup(BackupCommand::Create(Box::new(creation)))
 }
 
@@ -85,7 +92,11 @@ fn success(run: &Run) -> Command {
 fn work_off(story: &mut TestCluster, fault: &str) -> Vec<String> {
     let mut texts = Vec::new();
     while let Some(run) = lead(story).first() {
-        story.done(if fault.is_empty() { success(run) } else { run.ending(fault) });
+        story.done(if fault.is_empty() {
+            success(run)
+        } else {
+            run.failing(&story.state, &crate::Reason::reported(fault))
+        });
         texts.push(run.text.to_string());
     }
     texts
@@ -96,7 +107,7 @@ fn schedule_saves_new_containers_and_missed_periods_become_one_backup() {
     let mut story = cluster(HOUR);
     story.run(spec("web"));
     story.run(ContainerSpec { backup: crate::BackupSpec { is_off: true, ..Default::default() }, ..spec("cache") });
-    let round = ["backup of web to vault", "backup of the cluster's manifest to vault", "upkeep of vault"];
+    let round = ["backup of web to vault", "backup of the cluster's manifest to vault", "maintenance of vault"];
     story.pass(HOUR);
     assert_eq!(work_off(&mut story, ""), round);
 
@@ -120,11 +131,12 @@ fn failed_backup_is_repeated_ever_later_and_raises_an_alarm() {
         story.pass(Span::seconds(60));
     }
     assert_eq!(tries, [0, 1, 3, 7, 15]);
-    assert!(alarms(&story.state, story.now).iter().all(|alarm| !alarm.text.contains("web")));
+    assert!(alarms(&story.state, story.now).iter().all(|alarm| !alarm.text.to_string().contains("web")));
     story.pass(HOUR * 26);
     assert_eq!(
         alarms(&story.state, story.now)[0],
-        crate::AlarmKind::BACKUP_OVERDUE.about("vault/web", "web has had no good backup on vault yet: no room")
+        crate::AlarmKind::BACKUP_OVERDUE
+            .about("vault/web", crate::AlarmText::new("web has had no good backup on vault yet").because("no room"))
     );
     work_off(&mut story, "");
     assert_eq!(alarms(&story.state, story.now), []);
@@ -159,12 +171,12 @@ fn locks_are_removed_only_while_nothing_else_runs_and_nothing_is_pruned_after_a_
     story.pass(Span::seconds(60));
     assert_eq!(lead(&mut story), [Arc::clone(&alive)]);
     story.done(success(&alive));
-    assert_eq!(&*lead(&mut story)[0].text, "backup of the cluster's manifest to vault");
+    assert_eq!(lead(&mut story)[0].text.to_string(), "backup of the cluster's manifest to vault");
     let manifest = lead(&mut story).remove(0);
     story.done(success(&manifest));
     story.done(Command::Backup(BackupCommand::Ask { works: due(&story.state, story.now), is_scheduled: true }));
     story.done(save(web));
-    assert_eq!(lead(&mut story).iter().map(|run| &*run.text).collect::<Vec<_>>(), ["upkeep of vault"]);
+    assert_eq!(lead(&mut story).iter().map(|run| run.text.to_string()).collect::<Vec<_>>(), ["maintenance of vault"]);
 
     let target = &story.state.backups().targets[&name("vault")];
     assert!(
@@ -198,7 +210,7 @@ fn node_makes_two_backups_at_a_time_and_an_older_agent_none() {
     assert_eq!(runs.len(), 2);
     story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report: Arc::default() });
     story.done(success(&runs[0]));
-    let stuck: Vec<String> = steps(&story.state, story.now).stuck.into_values().collect();
+    let stuck: Vec<String> = steps(&story.state, story.now).stuck.values().map(ToString::to_string).collect();
     assert_eq!(stuck, ["node-1 runs an agent that is too old for backups; upgrade it"]);
 }
 
@@ -217,7 +229,7 @@ fn snapshot_of_an_epoch_that_has_ended_is_not_kept() {
     story.done(Command::BeginJob { container: web, job: Job::TakeSnapshot { name: name("other") } });
     story.done(success(&run));
     assert_eq!(story.container(web).snapshots.iter().map(|it| it.name.as_str()).collect::<Vec<_>>(), ["kept"]);
-    assert_eq!(&*story.state.backups().history[&run.number].fault, "web was stopped or moved meanwhile");
+    assert_eq!(story.state.backups().history[&run.number].fault.to_string(), "web was stopped or moved meanwhile");
 }
 
 #[test]
@@ -322,7 +334,11 @@ fn backup_that_is_gone_no_longer_counts_and_is_made_again() {
     let (mut story, web) = saved_cluster();
     let subject = Subject::Container(web);
     let corrections = vec![Correction { subject, good: None }];
-    end_with(&mut story, tidy(), RunEnd { corrections, fault: "no room".into(), ..RunEnd::default() });
+    end_with(
+        &mut story,
+        tidy(),
+        RunEnd { corrections, fault: crate::StoredReason::old("no room"), ..RunEnd::default() },
+    );
     assert_eq!(vault(&story, subject).good, None);
     assert!(story.events.iter().any(|it| it.kind() == "backup-missing"));
     assert_eq!(work_off(&mut story, "")[0], "backup of web to vault");
@@ -335,7 +351,7 @@ fn records_are_compared_daily_without_a_schedule() {
     story.pass(HOUR * 23);
     assert_eq!(work_off(&mut story, ""), [""; 0]);
     story.pass(HOUR * 2);
-    assert_eq!(work_off(&mut story, ""), ["upkeep of vault"]);
+    assert_eq!(work_off(&mut story, ""), ["maintenance of vault"]);
 }
 
 #[test]
@@ -353,7 +369,7 @@ fn torn_backup_raises_an_alarm_until_the_next_consistent_one() {
 fn lock_of_another_program_raises_an_alarm_only_when_it_lasts() {
     let (mut story, _) = saved_cluster();
     for (is_busy, count) in [(true, 0), (true, 0), (true, 1), (false, 0), (true, 0)] {
-        let fault = if is_busy { "locked" } else { "" }.into();
+        let fault = crate::StoredReason::old(if is_busy { "locked" } else { "" });
         end_with(&mut story, tidy(), RunEnd { fault, is_busy, ..RunEnd::default() });
         assert_eq!(alarms(&story.state, story.now).len(), count);
         story.pass(if count == 0 && is_busy { HOUR * 3 } else { Span::ZERO });
@@ -420,7 +436,7 @@ fn verifications_without_a_verdict_raise_an_alarm_from_the_second_on() {
     let lacking = "not verified: the copy ran without disk data";
     for (note, expected) in [(lacking, vec![]), (lacking, vec!["backup-not-verified/vault/web"]), ("", vec![])] {
         let work = Work::Verify { target: name("vault"), container };
-        end_with(&mut story, work, RunEnd { note: note.into(), ..RunEnd::default() });
+        end_with(&mut story, work, RunEnd { note: crate::StoredReason::old(note), ..RunEnd::default() });
         assert_eq!(alarms(&story.state, story.now).iter().map(|it| &it.id).collect::<Vec<_>>(), expected);
     }
 }

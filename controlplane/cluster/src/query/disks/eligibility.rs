@@ -8,6 +8,7 @@ use crate::model::disk::{Backing, Disk, DiskFinding, DiskMode, MountState, Reser
 use crate::model::ids::{ContainerId, Incarnation, NodeId};
 use crate::model::names::Names as _;
 use crate::model::node::Intent;
+use crate::model::reason::StoredReason;
 use crate::state::State;
 
 /// The standing of a member, apart from any reservation that it has.
@@ -125,7 +126,7 @@ pub fn best_member<'s>(
 }
 
 /// Returns the member that the disk is kept for and the reason, as long as that member can take it.
-pub fn next_member<'d>(state: &State, disk: &'d Disk) -> Option<&'d (ContainerId, Arc<str>)> {
+pub fn next_member<'d>(state: &State, disk: &'d Disk) -> Option<&'d (ContainerId, StoredReason)> {
     let is_ready =
         |id| state.container(id).is_some_and(|member| eligibility(state, disk, member) == DiskEligibility::Ready);
     disk.next.as_ref().filter(|(id, _)| is_ready(*id))

@@ -1,4 +1,4 @@
-//! Shared disks: their commands and events, the standing of their members, and the orders for nodes. The data is in
+//! Shared disks: the standing of their members, and the orders for nodes. The data is in
 //! `model::disk`, the rules in `apply::disks`, and the choices in `planner::disks`.
 
 mod orders;

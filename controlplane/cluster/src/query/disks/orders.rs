@@ -35,7 +35,7 @@ pub(crate) fn wanted_disks(state: &State, container: &Container, claim: Claim) -
                 number: held.number,
                 confirmed: disk.confirmed,
                 is_blank: disk.is_blank,
-                release: held.release.as_ref().map(|release| (release.urgency, Arc::clone(&release.reason))),
+                release: held.release.as_ref().map(|release| (release.urgency, release.reason.to_string().into())),
             });
             let other = disk.writer().filter(|(holder, _)| *holder != container.id);
             wanted.holder = other.map(|(holder, held)| (state.container_name(holder).into(), held.number));

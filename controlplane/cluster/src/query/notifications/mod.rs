@@ -1,4 +1,4 @@
-//! Notifications: their commands and events, and which messages a target still needs. The data is in
+//! Notifications: which messages a target still needs. The data is in
 //! `model::notification`, and the rules are in `apply::notifications`. `watch` turns alarms into incidents.
 
 mod watch;
@@ -8,7 +8,7 @@ mod tests;
 use std::sync::Arc;
 
 use crate::command::NotificationCommand;
-use crate::model::alarm::{Alarm, AlarmKind, Severity};
+use crate::model::alarm::{Alarm, AlarmKind, AlarmText, Severity};
 use crate::model::notification::{Notification, NotificationTarget};
 use crate::model::time::{Span, WallTime};
 use crate::state::State;
@@ -39,7 +39,8 @@ pub fn undelivered<'s>(
 
 pub fn alarms(state: &State) -> impl Iterator<Item = Alarm> {
     state.notifications().targets.values().filter(|target| !target.fault.is_empty()).map(|target| {
-        let text = format!("notification target {} cannot be reached: {}", target.name, target.fault);
+        let text =
+            AlarmText::new(format!("notification target {} cannot be reached", target.name)).because(&target.fault);
         AlarmKind::NOTIFICATION_FAILED.about(&target.name, text)
     })
 }

@@ -51,12 +51,13 @@ impl Leader {
 const NOTHING: [&str; 0] = [];
 
 fn down(node: &str) -> Alarm {
-    AlarmKind::NODE_DOWN.about(node, format!("{node} is down: details"))
+    AlarmKind::NODE_DOWN.about(node, crate::AlarmText::new(format!("{node} is down")).because("details"))
 }
 
 #[test]
 fn alarms_that_begin_together_get_one_message_and_one_at_their_end() {
-    let (mut leader, n2, room) = (Leader::new(), down("n2"), AlarmKind::NO_RESERVE.in_general("no room"));
+    let (mut leader, n2, room) =
+        (Leader::new(), down("n2"), AlarmKind::NO_RESERVE.in_general(crate::AlarmText::new("no room")));
     assert_eq!(leader.sees(&[&n2], 4), NOTHING);
     assert_eq!(leader.sees(&[&room, &n2], 600), ["n2 is down: details\nno room"]);
     assert_eq!(leader.sees(&[], 600), ["resolved after 10 minutes: n2 is down"]);
@@ -65,10 +66,10 @@ fn alarms_that_begin_together_get_one_message_and_one_at_their_end() {
 
 #[test]
 fn lasting_warning_holds_back_the_end_of_no_other_alarm() {
-    let firsts = [down("n2"), AlarmKind::BACKUP_OVERDUE.about("web", "web is overdue")];
+    let firsts = [down("n2"), AlarmKind::BACKUP_OVERDUE.about("web", crate::AlarmText::new("web is overdue"))];
     for (first, kind) in firsts.iter().flat_map(|it| [(it, AlarmKind::MISPLACED), (it, AlarmKind::NOTIFICATION_FAILED)])
     {
-        let (mut leader, warning) = (Leader::new(), kind.in_general("it lasts"));
+        let (mut leader, warning) = (Leader::new(), kind.in_general(crate::AlarmText::new("it lasts")));
         assert_eq!(leader.sees(&[first, &warning], 60).len(), 1);
         let told = leader.sees(&[&warning], 20);
         assert!(matches!(&told[..], [end] if end.starts_with("resolved")), "{told:?}");
@@ -104,8 +105,8 @@ fn new_leader_repeats_nothing_and_ends_what_the_old_one_began() {
 
 #[test]
 fn alarms_that_change_places_in_a_long_list_are_no_news() {
-    let overdue = |name: &str| AlarmKind::BACKUP_OVERDUE.about(name, name);
-    let (mut leader, more) = (Leader::new(), AlarmKind::BACKUP_OVERDUE.in_general("1 more"));
+    let overdue = |name: &str| AlarmKind::BACKUP_OVERDUE.about(name, crate::AlarmText::new(name));
+    let (mut leader, more) = (Leader::new(), AlarmKind::BACKUP_OVERDUE.in_general(crate::AlarmText::new("1 more")));
     assert_eq!(leader.sees(&[&overdue("a"), &more], 60).len(), 1);
     assert_eq!(leader.sees(&[&overdue("b"), &more], 600), NOTHING);
     assert_eq!(leader.sees(&[&overdue("a")], 600), NOTHING);
@@ -115,22 +116,28 @@ fn alarms_that_change_places_in_a_long_list_are_no_news() {
 #[test]
 fn mirror_that_loses_its_last_copy_is_not_resolved() {
     let mut leader = Leader::new();
-    leader.sees(&[&AlarmKind::MIRROR_DEGRADED.about("web", "one copy")], 600);
-    assert_eq!(leader.sees(&[&AlarmKind::MIRROR_UNUSABLE.about("web", "no copy")], 600), ["no copy"]);
+    leader.sees(&[&AlarmKind::MIRROR_DEGRADED.about("web", crate::AlarmText::new("one copy"))], 600);
+    assert_eq!(
+        leader.sees(&[&AlarmKind::MIRROR_UNUSABLE.about("web", crate::AlarmText::new("no copy"))], 600),
+        ["no copy"]
+    );
 }
 
 #[test]
 fn container_that_crashes_again_and_again_is_told_once() {
-    let (mut leader, web) = (Leader::new(), AlarmKind::CONTAINER_DOWN.about("web", "web"));
+    let (mut leader, web) = (Leader::new(), AlarmKind::CONTAINER_DOWN.about("web", crate::AlarmText::new("web")));
     let mut crashes = |down, up| [leader.sees(&[&web], down), leader.sees(&[], up)].concat();
     assert_eq!([crashes(20, 5), crashes(20, 5), crashes(60, 120), crashes(60, 120)].concat(), ["web"]);
 }
 
 #[test]
 fn passing_alarm_does_not_make_a_warning_critical() {
-    let (mut leader, full) = (Leader::new(), AlarmKind::MIRROR_DISK_FULL.about("n1", "full"));
+    let (mut leader, full) = (Leader::new(), AlarmKind::MIRROR_DISK_FULL.about("n1", crate::AlarmText::new("full")));
     leader.sees(&[&full], 8);
-    assert_eq!(leader.sees(&[&full, &AlarmKind::CONTAINER_DOWN.about("web", "web")], 5), ["full"]);
+    assert_eq!(
+        leader.sees(&[&full, &AlarmKind::CONTAINER_DOWN.about("web", crate::AlarmText::new("web"))], 5),
+        ["full"]
+    );
 }
 
 #[test]
@@ -147,7 +154,7 @@ fn repeated_commands_write_no_second_message() {
 
 #[test]
 fn target_gets_its_severity_from_its_creation_on_and_for_a_day() {
-    let (mut leader, full) = (Leader::new(), AlarmKind::MIRROR_DISK_FULL.about("n1", "full"));
+    let (mut leader, full) = (Leader::new(), AlarmKind::MIRROR_DISK_FULL.about("n1", crate::AlarmText::new("full")));
     leader.sees(&[&down("n1")], 20);
     leader.story.done(set_target("pager", at("program:page"), Severity::Critical));
     leader.sees(&[&down("n1"), &full], 20);
@@ -166,7 +173,8 @@ fn target_gets_its_severity_from_its_creation_on_and_for_a_day() {
 
 #[test]
 fn messages_are_short_and_the_oldest_go() {
-    let long: Vec<Alarm> = (0..50).map(|it| AlarmKind::NODE_DOWN.about(it, "ü\r\n".repeat(500))).collect();
+    let long: Vec<Alarm> =
+        (0..50).map(|it| AlarmKind::NODE_DOWN.about(it, crate::AlarmText::new("ü\r\n".repeat(500)))).collect();
     let message = announcement(long.iter().collect());
     assert!(message.text.chars().count() < 3_000 && message.text.lines().count() == 9, "{}", message.text);
     assert!(message.title.ends_with('…') && !message.title.contains('\n'));

@@ -102,15 +102,16 @@ impl AlarmWatch {
 /// Returns the message for alarms that have begun, worst first, without a number and a time.
 pub fn announcement(mut alarms: Vec<&Alarm>) -> Notification {
     alarms.sort_by_key(|alarm| alarm.kind.rank());
-    let mut lines: Vec<String> = alarms.iter().take(LINES_MAX).map(|alarm| line(&alarm.text, LINE_CHARS)).collect();
+    let mut lines: Vec<String> =
+        alarms.iter().take(LINES_MAX).map(|alarm| line(&alarm.text.to_string(), LINE_CHARS)).collect();
     if alarms.len() > LINES_MAX {
         lines.push(format!("and {} more; `quoratectl alarms` lists them", alarms.len() - LINES_MAX));
     }
-    let first = alarms.first().map_or("", |alarm| &alarm.text);
+    let first = alarms.first().map(|alarm| alarm.text.summary()).unwrap_or_default();
     let ids: BTreeSet<&str> = alarms.iter().map(|alarm| &*alarm.id).collect();
     Notification {
         severity: alarms.iter().map(|alarm| alarm.kind.severity).max().unwrap_or_default(),
-        title: line(first.split(": ").next().unwrap_or(first), TITLE_CHARS).into(),
+        title: line(&first, TITLE_CHARS).into(),
         text: lines.join("\n").into(),
         alarms: ids.into_iter().map(Arc::from).collect(),
         ..Notification::default()

@@ -1,18 +1,17 @@
 //! Finds containers that failed to start on every possible node for the same reason. The cause is then the container,
 //! not a node, and waiting does not help. The planner still tries again, ever more rarely; clients end their waiting.
 
-use std::sync::Arc;
-
 use super::Rejection;
 use crate::model::container::{Container, Placement, StartFailure, Unplaced};
 use crate::model::ids::NodeId;
+use crate::model::reason::StoredReason;
 use crate::state::State;
 
 /// A start that failed in the same way on every node that may run the container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommonFailure {
     /// The reason that the last node gave.
-    pub reason: Arc<str>,
+    pub reason: StoredReason,
     /// In the order of their failures.
     pub nodes: Vec<NodeId>,
 }
@@ -32,16 +31,16 @@ pub fn common_failure(state: &State, container: &Container) -> Option<CommonFail
         return None;
     }
     let last = container.start_failures.last()?;
-    let alike = |failure: &StartFailure| words(&failure.reason).eq(words(&last.reason));
+    let alike = |failure: &StartFailure| without_digits(&failure.reason) == without_digits(&last.reason);
     (decision.rejections.iter().any(|count| failed(&count.reason)) && container.start_failures.iter().all(alike)).then(
         || CommonFailure {
-            reason: Arc::clone(&last.reason),
+            reason: last.reason.clone(),
             nodes: container.start_failures.iter().map(|failure| failure.node).collect(),
         },
     )
 }
 
 /// Returns a reason without its digits, because epochs, process ids and addresses differ between attempts.
-fn words(reason: &str) -> impl Iterator<Item = char> {
-    reason.chars().filter(|letter| !letter.is_ascii_digit())
+fn without_digits(reason: &StoredReason) -> String {
+    reason.to_string().replace(|letter: char| letter.is_ascii_digit(), "")
 }

@@ -5,7 +5,6 @@ use crate::model::container::Container;
 use crate::model::decision::{Decision, RejectionCount};
 use crate::model::ids::NodeId;
 use crate::model::names::Names as _;
-use crate::model::stored_texts::plain_words;
 use crate::state::State;
 
 /// Returns what keeps a container from the node that it has waited for. `None` unless that node is back.
@@ -14,7 +13,7 @@ pub fn after_return(state: &State, container: &Container, is_silent: impl Fn(Nod
     let is_back = node.up().is_some() && node.work.reboot_until.is_none() && !is_silent(node.id);
     is_back.then(|| match feasible(state, container, node.id) {
         Ok(()) => format!("waits for its start on {}", node.name),
-        Err(reason) => format!("cannot start on {}: {}", node.name, words(&reason)),
+        Err(reason) => format!("cannot start on {}: {reason}", node.name),
     })
 }
 
@@ -25,10 +24,11 @@ impl RejectionCount {
         let unplaced = state.container(decision.container).filter(|it| it.wants_place());
         let reason = |node: &NodeId| {
             if self.examples.first() == Some(node) || !differs_by_node(&self.reason) {
-                return words(&self.reason);
+                return self.reason.to_string();
             }
             let now = unplaced.and_then(|it| feasible(state, it, *node).err());
-            now.filter(|it| it.code() == self.reason.code()).map_or_else(|| self.reason.code().into(), |it| words(&it))
+            now.filter(|it| it.code() == self.reason.code())
+                .map_or_else(|| self.reason.code().into(), |it| it.to_string())
         };
         self.examples.iter().map(|node| (*node, reason(node))).collect()
     }
@@ -38,14 +38,10 @@ impl RejectionCount {
         let names = |same: &[(NodeId, String)]| same.iter().map(|(node, _)| state.node_name(*node)).collect::<Vec<_>>();
         let reasons = self.reasons(state, decision);
         if reasons.is_empty() {
-            return vec![(words(&self.reason), String::new())];
+            return vec![(self.reason.to_string(), String::new())];
         }
         reasons.chunk_by(|a, b| a.1 == b.1).map(|same| (same[0].1.clone(), names(same).join(", "))).collect()
     }
-}
-
-fn words(reason: &Rejection) -> String {
-    plain_words(&reason.to_string())
 }
 
 /// Whether two nodes that this rule refuses can get different texts.

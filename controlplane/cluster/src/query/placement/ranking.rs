@@ -11,6 +11,7 @@ use crate::model::container::Container;
 use crate::model::decision::{Decision, RejectionCount, Trigger};
 use crate::model::ids::{ContainerId, NodeId, Revision};
 use crate::model::node::Node;
+use crate::model::reason::{Wording, Words as _};
 use crate::model::resources::Resources;
 use crate::state::State;
 
@@ -170,20 +171,7 @@ impl Unplaceable {
 
     /// Returns one line: each reason with its count.
     pub fn summary(&self) -> String {
-        self.summarize(|reason| crate::model::stored_texts::plain_words(&reason.to_string()))
-    }
-
-    /// The same in the words that `apply` stores.
-    pub(crate) fn stored_summary(&self) -> String {
-        self.summarize(Rejection::to_string)
-    }
-
-    fn summarize(&self, text: impl Fn(&Rejection) -> String) -> String {
-        if self.rejections.is_empty() {
-            return "there is no other node".to_owned();
-        }
-        let each = |count: &RejectionCount| format!("{}: {}", nodes(count.nodes), text(&count.reason));
-        self.rejections.iter().map(each).collect::<Vec<_>>().join("; ")
+        self.rejections.words(Wording::Current)
     }
 }
 
@@ -197,10 +185,6 @@ impl fmt::Display for Unplaceable {
         }
         Ok(())
     }
-}
-
-fn nodes(count: u32) -> String {
-    if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") }
 }
 
 #[cfg(test)]

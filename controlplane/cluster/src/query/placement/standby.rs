@@ -61,8 +61,7 @@ fn check(state: &State, container: &Arc<Container>) -> Option<NoStandby> {
         None => (false, "the cluster has no other node".to_owned()),
         Some((Obstacle::Definition, ..)) => return None,
         Some((obstacle, node, rejection)) => {
-            let reason = crate::model::stored_texts::plain_words(&rejection.to_string());
-            (obstacle == Obstacle::Fault, format!("{} cannot take it: {reason}", node.name))
+            (obstacle == Obstacle::Fault, format!("{} cannot take it: {rejection}", node.name))
         }
     };
     Some(NoStandby { container: container.spec.name.clone(), is_fault, reason })

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::model::container::{Container, Observed, Order};
 use crate::model::ids::NodeId;
+use crate::model::reason::Reason;
 use crate::model::service::{BUCKETS, FIRST_BUCKET, MemberFinding, Service};
 use crate::state::State;
 
@@ -104,17 +105,23 @@ pub fn explain(state: &State, service: &Service, container: &Container) -> Strin
     }
 }
 
+impl BackendStatus {
+    pub(crate) fn reason(&self) -> Reason {
+        match self {
+            BackendStatus::Ready => Reason::BackendReady,
+            BackendStatus::Unready(fault) => Reason::BackendUnready { fault: Arc::clone(fault) },
+            BackendStatus::Drained => Reason::BackendDrained,
+            BackendStatus::Weightless => Reason::BackendWeightless,
+            BackendStatus::Parted => Reason::BackendLeft,
+            BackendStatus::Stopping => Reason::IsToStop,
+            BackendStatus::Fencing => Reason::NodeIsBeingFenced,
+            BackendStatus::NotRunning => Reason::NotRunning,
+        }
+    }
+}
+
 impl fmt::Display for BackendStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            BackendStatus::Ready => "it is ready",
-            BackendStatus::Unready(fault) => return write!(f, "it is not ready: {fault}"),
-            BackendStatus::Drained => "it is drained",
-            BackendStatus::Weightless => "its weight is 0",
-            BackendStatus::Parted => "it has left the service",
-            BackendStatus::Stopping => "it is to stop",
-            BackendStatus::Fencing => "its node is being fenced",
-            BackendStatus::NotRunning => "it does not run",
-        })
+        self.reason().fmt(f)
     }
 }

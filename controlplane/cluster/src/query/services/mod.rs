@@ -1,4 +1,4 @@
-//! Balanced services: their commands and events, the standing of their members, and the orders for nodes. The data is
+//! Balanced services: the standing of their members, and the orders for nodes. The data is
 //! in `model::service`, the rules in `apply::services`, and the choices in `planner::services`.
 
 mod orders;

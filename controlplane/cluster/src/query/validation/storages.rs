@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::cluster_wide::named;
 use super::{Check, Verdict};
+use crate::model::alarm::AlarmText;
 use crate::model::mirror::{Mirror, MirrorCopy};
 use crate::model::report::{LateWrites, NfsMount, StorageFinding};
 use crate::model::storage::{Storage, StorageKind};
@@ -32,8 +33,8 @@ fn disks(state: &State, storage: &Storage) -> Vec<Check> {
     let (name, alarms) = (storage.name.as_str(), volumes::storage_alarms(state, storage));
     let (hazards, full): (Vec<_>, Vec<_>) =
         alarms.into_iter().partition(|it| it.kind == crate::AlarmKind::STORAGE_UNSAFE);
-    let warn = |check: Check, text: &str| {
-        let (measured, remedy) = text.split_once("; ").unwrap_or((text, ""));
+    let warn = |check: Check, text: &AlarmText| {
+        let (measured, remedy) = text.fault_and_remedy();
         check.bad(Verdict::Warn, measured, remedy)
     };
     let room = Check::new("disk-room", name, "space for every volume at its full size");
@@ -61,7 +62,7 @@ fn copies(state: &State, storage: &Storage) -> Check {
         check.bad(Verdict::Warn, "fewer than two nodes can use it", remedy)
     } else if let Some(trouble) = all().find_map(|mirror| volumes::trouble(state, mirror)) {
         let trouble = match all().filter(|mirror| volumes::trouble(state, mirror).is_some()).count() {
-            1 => trouble,
+            1 => trouble.to_string(),
             count => format!("{count} volumes lack a copy; {trouble}"),
         };
         check.bad(Verdict::Warn, trouble, format!("`quoratectl storage show {}` lists all copies", storage.name))

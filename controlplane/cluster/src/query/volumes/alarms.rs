@@ -1,13 +1,14 @@
 //! Says what is wrong with a mirror, how far its repair is, and what an operator can do.
 
 use super::damage::{damage_text, option_for};
-use super::{Reach, loss_on, offers, queue, reach, size_text, space, state_of, time_text};
-use crate::model::alarm::{Alarm, AlarmKind};
+use super::{Reach, loss_on, offers, queue, reach, size_text, space, state_of};
+use crate::model::alarm::{Alarm, AlarmKind, AlarmText};
 use crate::model::ids::NodeId;
 use crate::model::mirror::{CopyState, Mirror, MirrorCopy};
 use crate::model::mirror_work::SyncStage;
 use crate::model::names::Names as _;
 use crate::model::node::Intent;
+use crate::model::reason::{Estimate, Reason};
 use crate::model::storage::Storage;
 use crate::state::State;
 
@@ -38,14 +39,16 @@ pub fn alarms(state: &State, is_silent: IsSilent) -> Vec<Alarm> {
     let mut alarms: Vec<Alarm> = troubled.iter().take(NAMED_MAX).filter_map(|it| alarm(it)).collect();
     if let Some(worst) = troubled.get(NAMED_MAX) {
         let more = troubled.len() - NAMED_MAX;
-        let text = format!("{more} more volumes lack a copy; `quoratectl storage show NAME` lists them");
+        let text = AlarmText::new(format!("{more} more volumes lack a copy"))
+            .then("`quoratectl storage show NAME` lists them");
         alarms.push(kind(worst).in_general(text));
     }
     let about =
         |kind: AlarmKind, mirror: &Mirror, text| kind.about(state.volume_name(mirror.volume).replace(' ', "/"), text);
     let damaged = state.mirrors().filter_map(|it| Some(about(AlarmKind::MIRROR_DAMAGED, it, damage_text(state, it)?)));
     let failing = state.mirrors().filter(|it| it.is_whole() && !it.work.fault.is_empty()).map(|it| {
-        let text = format!("the copies of {} cannot be verified: {}", state.volume_name(it.volume), it.work.fault);
+        let text = AlarmText::new(format!("the copies of {} cannot be verified", state.volume_name(it.volume)))
+            .because(&it.work.fault);
         about(AlarmKind::MIRROR_VERIFY_FAILED, it, text)
     });
     alarms.extend(damaged.take(NAMED_MAX).chain(failing.take(NAMED_MAX)));
@@ -61,26 +64,25 @@ pub fn of_storage(state: &State, storage: &Storage) -> Vec<Alarm> {
         up.filter_map(|node| Some((node, state.node_report(node.id)?.report.storages.get(name)?)))
     };
     if findings().any(|(_, found)| found.is_pool_full()) {
-        let text = format!(
-            "the Ceph pool of storage {name} is full, and its containers wait; add space or raise its quota, or free \
-             some with `quoratectl storage discard {name} --all`"
-        );
+        let text = AlarmText::new(format!("the Ceph pool of storage {name} is full, and its containers wait"))
+            .then(format!("add space or raise its quota, or free some with `quoratectl storage discard {name} --all`"));
         return vec![AlarmKind::STORAGE_FULL.about(name, text)];
     } else if !storage.kind.is_mirror() {
         let is_low = findings().any(|(_, it)| it.is_usable() && it.bytes_free < it.bytes_total / POOL_LOW_PART);
-        let text = format!("the Ceph pool of storage {name} is over 90 % full; add space before all writes wait");
+        let text = AlarmText::new(format!("the Ceph pool of storage {name} is over 90 % full"))
+            .then("add space before all writes wait");
         return is_low.then(|| AlarmKind::STORAGE_NEARLY_FULL.about(name, text)).into_iter().collect();
     }
     let full = findings().filter(|(node, _)| space::is_nearly_full(state, node.id, name)).map(|(node, found)| {
         let (node, free, floor) = (&node.name, size_text(found.bytes_free), size_text(space::floor(found.bytes_total)));
-        let text = format!(
-            "the disk of {node} for storage {name} is nearly full, with about {free} free; free some space, because its \
-             containers cannot use the last {floor}"
-        );
+        let text =
+            AlarmText::new(format!("the disk of {node} for storage {name} is nearly full, with about {free} free"))
+                .then(format!("free some space, because its containers cannot use the last {floor}"));
         AlarmKind::MIRROR_DISK_FULL.about(format_args!("{name}/{node}"), text)
     });
     let hazards = findings().filter(|(_, found)| found.is_usable() && !found.hazard.is_empty()).map(|(node, found)| {
-        let text = format!("a power cut of {} can lose synced data on storage {name}: {}", node.name, found.hazard);
+        let text = AlarmText::new(format!("a power cut of {} can lose synced data on storage {name}", node.name))
+            .because(&found.hazard);
         AlarmKind::STORAGE_UNSAFE.about(format_args!("{name}/{}", node.name), text)
     });
     full.take(NAMED_MAX).chain(hazards.take(NAMED_MAX)).collect()
@@ -90,55 +92,55 @@ pub fn of_storage(state: &State, storage: &Storage) -> Vec<Alarm> {
 pub fn swap_text(state: &State, mirror: &Mirror) -> Option<String> {
     let swap = mirror.swap.filter(|_| mirror.work.sync == SyncStage::Queued)?;
     let (name, node) = (state.volume_name(mirror.volume), state.node_name(swap.comes));
-    Some(format!("the copy of {name} on {node} waits for {}", queue::hindrance(state, mirror).unwrap_or("other syncs")))
+    Some(format!(
+        "the copy of {name} on {node} waits for {}",
+        queue::hindrance(state, mirror).unwrap_or(Reason::OtherSyncs)
+    ))
 }
 
 pub fn is_usable(state: &State, mirror: &Mirror, copy: &MirrorCopy, is_silent: IsSilent) -> bool {
     reach(state, mirror, copy.node) == Reach::Here && !is_silent(copy.node)
 }
 
-/// As [`copy_text`], with what the leader sees.
+/// As [`copy_condition`], with what the leader sees.
 pub fn copy_text_seen(state: &State, mirror: &Mirror, copy: &MirrorCopy, is_silent: IsSilent) -> String {
     match (is_silent(copy.node), copy.is_current) {
         (true, true) => "was current when its node fell silent".to_owned(),
         (true, false) => "stale, and its node is silent".to_owned(),
-        (false, _) => copy_text(state, mirror, copy),
+        (false, _) => copy_condition(state, mirror, copy).to_string(),
     }
 }
 
-/// Returns the state of a copy in words.
-pub fn copy_text(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> String {
+/// Returns how a copy is doing.
+pub fn copy_condition(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> Reason {
     let is_up = state.node(copy.node).is_some_and(|node| node.up().is_some());
     match (state_of(state, copy), copy.is_current) {
-        _ if reach(state, mirror, copy.node) == Reach::Here => "current".to_owned(),
+        _ if reach(state, mirror, copy.node) == Reach::Here => Reason::CopyCurrent,
         _ if let Some(node) = new_home(state, mirror, copy) => {
-            let (node, storage) = (state.node_name(node), &mirror.storage);
-            format!("its disk is in {node} now; `quoratectl storage adopt {storage} --node {node}` takes it over there")
+            Reason::CopyMovedWithDisk { node: state.node_name(node), storage: mirror.storage.clone() }
         }
-        (_, true) if copy.was_stale => "was stale by the recovered log, and has not been compared since".to_owned(),
-        (_, true) if !is_up => "was current when its node went down".to_owned(),
-        (_, false) if !is_up => "stale, and its node is down".to_owned(),
-        (CopyState::Leaving, _) => "its node leaves".to_owned(),
-        (CopyState::Failed(fault), _) => format!("failed: {fault}"),
+        (_, true) if copy.was_stale => Reason::CopyStaleByRecovery,
+        (_, true) if !is_up => Reason::CopyCurrentButDown,
+        (_, false) if !is_up => Reason::CopyStaleAndDown,
+        (CopyState::Leaving, _) => Reason::CopyLeaves,
+        (CopyState::Failed(fault), _) => Reason::CopyFailed { fault: fault.clone() },
         _ if let Some(fault) =
             loss_on(state, copy.node, &mirror.storage).filter(|_| state.has_level(crate::level::DISK_FAULTS)) =>
         {
-            format!("its disk is lost: {fault}")
+            Reason::CopyLostDisk { fault: fault.into() }
         }
-        (CopyState::Syncing(percent), _) if copy.usage.seconds_left > 0 => {
-            format!("catching up, {percent} % done, about {} left", time_text(copy.usage.seconds_left.into()))
+        (&CopyState::Syncing(percent), _) if copy.usage.seconds_left > 0 => {
+            Reason::CopySyncsFor { percent: percent.into(), left: Estimate(copy.usage.seconds_left.into()) }
         }
-        (CopyState::Syncing(percent), _) => format!("catching up, {percent} % done"),
-        (_, true) if mirror.is_being_repaired() => "is about to be rebuilt".to_owned(),
-        (_, true) => "waits to be compared with the other copy".to_owned(),
-        (_, false) if !mirror.work.fault.is_empty() => {
-            format!("stale, and its sync cannot begin: {}", mirror.work.fault)
-        }
+        (&CopyState::Syncing(percent), _) => Reason::CopySyncs { percent: percent.into() },
+        (_, true) if mirror.is_being_repaired() => Reason::CopyAwaitsRebuild,
+        (_, true) => Reason::CopyAwaitsComparison,
+        (_, false) if !mirror.work.fault.is_empty() => Reason::SyncCannotBegin { fault: mirror.work.fault.clone() },
         (_, false) if mirror.work.sync == SyncStage::Queued => {
-            format!("stale, and its sync waits for {}", queue::hindrance(state, mirror).unwrap_or("other syncs"))
+            Reason::SyncWaitsFor { cause: queue::hindrance(state, mirror).unwrap_or(Reason::OtherSyncs).into() }
         }
-        (_, false) if mirror.work.task.is_some() => "stale, and its sync is being prepared".to_owned(),
-        (_, false) => "stale, waits for a connection to the other copy".to_owned(),
+        (_, false) if mirror.work.task.is_some() => Reason::SyncIsPrepared,
+        (_, false) => Reason::CopyAwaitsConnection,
     }
 }
 
@@ -153,12 +155,12 @@ fn new_home(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> Option<crate::
 }
 
 /// Returns the alarm for a mirror that lacks a copy.
-pub fn trouble(state: &State, mirror: &Mirror) -> Option<String> {
+pub fn trouble(state: &State, mirror: &Mirror) -> Option<AlarmText> {
     trouble_seen(state, mirror, &|_| false)
 }
 
 /// The same with what the leader sees.
-pub fn trouble_seen(state: &State, mirror: &Mirror, is_silent: IsSilent) -> Option<String> {
+pub fn trouble_seen(state: &State, mirror: &Mirror, is_silent: IsSilent) -> Option<AlarmText> {
     let name = state.volume_name(mirror.volume);
     let (good, bad): (Vec<_>, Vec<_>) =
         mirror.copies.iter().partition(|copy| is_usable(state, mirror, copy, is_silent));
@@ -166,49 +168,41 @@ pub fn trouble_seen(state: &State, mirror: &Mirror, is_silent: IsSilent) -> Opti
         format!("on {}: {}", state.node_name(copy.node), copy_text_seen(state, mirror, copy, is_silent))
     };
     let others = bad.iter().map(told).collect::<Vec<_>>().join("; ");
+    let has_none = || AlarmText::new(format!("{name} has no copy that is known to be up to date")).aside(&others);
     Some(match (&good[..], &bad[..]) {
         // A silent node may be booting. It is too early for the last resort.
-        ([], _) if bad.iter().any(|copy| is_silent(copy.node)) => {
-            format!("{name} has no copy that is known to be up to date ({others}); check the silent machine")
-        }
-        ([], _) => {
-            format!("{name} has no copy that is known to be up to date ({others}); {}", last_resort(state, mirror))
-        }
-        ([only], []) => format!(
-            "{name} has only one copy, on {}: it needs another node that can use storage {}, and has space",
-            state.node_name(only.node),
-            mirror.storage
-        ),
+        ([], _) if bad.iter().any(|copy| is_silent(copy.node)) => has_none().then("check the silent machine"),
+        ([], _) => has_none().then(last_resort(state, mirror)),
+        ([only], []) => AlarmText::new(format!("{name} has only one copy, on {}", state.node_name(only.node)))
+            .because(format!("it needs another node that can use storage {}, and has space", mirror.storage)),
         ([only], [other]) => {
             let node = state.node_name(only.node);
-            let repair = if is_silent(other.node) { String::new() } else { repair(state, mirror, other) };
-            format!("{name} has only one current copy, on {node} ({others}){repair}")
+            let repair = if is_silent(other.node) { None } else { repair(state, mirror, other) };
+            AlarmText::new(format!("{name} has only one current copy, on {node}")).aside(&others).then_all(repair)
         }
         _ => return None,
     })
 }
 
-fn repair(state: &State, mirror: &Mirror, behind: &MirrorCopy) -> String {
-    let Some(replace_after) = state.storage(&mirror.storage).and_then(|it| it.replace_after()) else {
-        return String::new();
-    };
+fn repair(state: &State, mirror: &Mirror, behind: &MirrorCopy) -> Option<String> {
+    let replace_after = state.storage(&mirror.storage)?.replace_after()?;
     let is_kept = state.node(behind.node).is_some_and(|node| matches!(node.intent, Intent::Maintenance { .. }));
     let is_up = state.node(behind.node).is_some_and(|node| node.up().is_some());
     let has_spare = state.nodes().any(|node| mirror.copy_on(node.id).is_none() && offers(state, node, &mirror.storage));
     match state_of(state, behind) {
-        _ if is_kept && !is_up => "; its node keeps the copy during its maintenance".to_owned(),
+        _ if is_kept && !is_up => Some("its node keeps the copy during its maintenance".to_owned()),
         CopyState::Unknown | CopyState::Unproven
             if is_up && (mirror.work.task.is_some() || loss_on(state, behind.node, &mirror.storage).is_some()) =>
         {
-            String::new()
+            None
         }
         CopyState::Unknown | CopyState::Unproven if is_up => {
-            format!("; if that lasts, open TCP port {} between them", mirror.port)
+            Some(format!("if that lasts, open TCP port {} between them", mirror.port))
         }
         CopyState::Failed(_) | CopyState::Unknown if has_spare && !is_kept => {
-            format!("; once it has been behind for {replace_after}, another node gets a new copy")
+            Some(format!("once it has been behind for {replace_after}, another node gets a new copy"))
         }
-        _ => String::new(),
+        _ => None,
     }
 }
 

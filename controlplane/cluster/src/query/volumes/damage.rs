@@ -1,6 +1,7 @@
 //! Describes the verification of a mirror, and the blocks that differ or cannot be read.
 
 use super::{Owner, takes_tasks};
+use crate::model::alarm::AlarmText;
 use crate::model::mirror::{Mirror, MirrorCopy};
 use crate::model::mirror_work::{BlockVersion, CopyStep};
 use crate::model::names::Names as _;
@@ -19,7 +20,7 @@ fn blocks(count: usize) -> String {
 }
 
 /// Returns the damage that is known, and what to do about it.
-pub fn damage_text(state: &State, mirror: &Mirror) -> Option<String> {
+pub fn damage_text(state: &State, mirror: &Mirror) -> Option<AlarmText> {
     let (damage, name) = (&mirror.work.damage, state.volume_name(mirror.volume));
     let BlockVersion { offset, .. } = damage.blocks.first()?;
     let at_least = if damage.is_partial { "at least " } else { "" };
@@ -46,7 +47,7 @@ pub fn damage_text(state: &State, mirror: &Mirror) -> Option<String> {
         Some(good) => format!("check that disk, and run {repair} {}`", state.node_name(good.node)),
         None => format!("delete or restore what is damaged, or give it up with {repair} NODE --accept-data-loss`"),
     };
-    Some(format!("{found} (from byte {offset}{files}); {remedy}"))
+    Some(AlarmText::new(found).aside(format!("from byte {offset}{files}")).then(remedy))
 }
 
 /// Returns the state of a verification that has been requested or has begun.

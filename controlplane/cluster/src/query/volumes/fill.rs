@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::size_text;
-use crate::model::alarm::{Alarm, AlarmKind};
+use crate::model::alarm::{Alarm, AlarmKind, AlarmText};
 use crate::model::container::{Container, Desired};
 use crate::model::disk::Disk;
 use crate::model::ids::ContainerId;
@@ -80,8 +80,9 @@ pub fn alarms(state: &State, low: &BTreeMap<ContainerId, Fill>) -> Vec<Alarm> {
             || format!("{percent} % of its inodes are used"),
             |free| format!("about {} are free", size_text(free)),
         );
-        let text =
-            format!("storage {name}{on} is {full}: {left}; add space, or see `quoratectl storage leftovers {name}`");
+        let text = AlarmText::new(format!("storage {name}{on} is {full}"))
+            .because(left)
+            .then(format!("add space, or see `quoratectl storage leftovers {name}`"));
         alarms.push(kind.about(subject, text));
     }
     alarms
@@ -90,7 +91,10 @@ pub fn alarms(state: &State, low: &BTreeMap<ContainerId, Fill>) -> Vec<Alarm> {
 pub fn of_volume(container: &Container, fill: &Fill) -> Alarm {
     let (name, (kind, how_full)) = (&container.spec.name, judged(fill));
     let grow = format!("grow it with `quoratectl container set {name} --disk SIZE`");
-    kind.about(name, format!("the volume of {name} is {how_full}; delete files, or {grow}"))
+    kind.about(
+        name,
+        AlarmText::new(format!("the volume of {name} is {how_full}")).then(format!("delete files, or {grow}")),
+    )
 }
 
 pub fn of_disk(disk: &Disk, fill: &Fill) -> Alarm {
@@ -100,7 +104,10 @@ pub fn of_disk(disk: &Disk, fill: &Fill) -> Alarm {
         None => String::new(),
     };
     // A container may have the same name.
-    kind.about(format!("disk/{name}"), format!("disk {name} is {how_full}; delete files{grow}"))
+    kind.about(
+        format!("disk/{name}"),
+        AlarmText::new(format!("disk {name} is {how_full}")).then(format!("delete files{grow}")),
+    )
 }
 
 fn judged(fill: &Fill) -> (AlarmKind, String) {

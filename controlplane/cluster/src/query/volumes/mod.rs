@@ -34,7 +34,7 @@ use crate::model::storage::{Storage, StorageKind};
 use crate::state::State;
 
 pub use self::alarms::{
-    IsSilent, alarms, copy_text, copy_text_seen, is_usable, of_storage as storage_alarms, swap_text, trouble,
+    IsSilent, alarms, copy_condition, copy_text_seen, is_usable, of_storage as storage_alarms, swap_text, trouble,
     trouble_seen,
 };
 pub use self::damage::{damage_text, verification_text};
@@ -257,15 +257,6 @@ pub fn has_other_disk(state: &State, mirror: &Mirror, copy: &crate::MirrorCopy) 
 /// Returns a size in MiB or GiB.
 pub fn size_text(bytes: u64) -> String {
     if bytes < 10 << 30 { format!("{} MiB", bytes >> 20) } else { format!("{} GiB", bytes >> 30) }
-}
-
-/// Returns an estimated time in seconds, minutes or hours.
-pub fn time_text(seconds: u64) -> String {
-    match seconds {
-        ..120 => format!("{} s", seconds.max(1)),
-        120..7_200 => format!("{} min", seconds / 60),
-        _ => format!("{} h", seconds / 3_600),
-    }
 }
 
 /// Returns the size of a volume with so many images of a shared disk.

@@ -37,7 +37,13 @@ pub fn watched(state: &State, node: NodeId) -> Vec<WatchedVolume> {
     let watch = |(volume, storage): (VolumeId, &Arc<Storage>)| {
         let mirror = state.mirror(volume, &storage.name).map(|mirror| order(state, mirror, node));
         let bytes = bytes(state, state.owner_of(volume)?, storage);
-        Some(WatchedVolume { volume, storage: storage.name.clone(), bytes, mirror })
+        Some(WatchedVolume {
+            volume,
+            storage: storage.name.clone(),
+            bytes,
+            mirror,
+            owner: state.volume_name(volume).into(),
+        })
     };
     let mut all: Vec<WatchedVolume> = held.chain(copies).filter_map(watch).collect();
     all.sort_by(|one, other| (one.volume, &one.storage).cmp(&(other.volume, &other.storage)));

@@ -11,6 +11,7 @@ use crate::model::ids::NodeId;
 use crate::model::mirror::{CopyState, Mirror};
 use crate::model::mirror_work::{CopyStep, SyncStage};
 use crate::model::names::Names as _;
+use crate::model::reason::Reason;
 use crate::model::time::{Span, WallTime};
 use crate::state::State;
 
@@ -19,9 +20,6 @@ const SHORT_BYTES: u64 = 1 << 30;
 /// Time that a new copy needs at most to reach the queue of syncs, if its port is open.
 const QUEUED_WITHIN: Span = Span::seconds(30);
 /// Things that a sync can wait for.
-const VERIFICATION: &str = "a verification";
-const REPAIR: &str = "`quoratectl storage repair`";
-const ROOM: &str = "space on its disk";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Queue {
@@ -93,12 +91,14 @@ pub fn move_obstacle(state: &State, container: &Container) -> Option<(String, St
     mirrors_with(state, container).filter(|it| is_queued_for(it, node)).find_map(|mirror| {
         let (name, node) = (state.volume_name(mirror.volume), state.node_name(node));
         Some(match own_hindrance(state, mirror)? {
-            REPAIR => (
+            Reason::Repair => (
                 format!("the copies of {name} are damaged"),
                 format!("`quoratectl storage repair {} --keep NODE`", option_for(state, mirror)),
             ),
-            ROOM => (format!("{node} lacks space for a copy of {name}"), "free some space there".to_owned()),
-            VERIFICATION if !mirror.work.fault.is_empty() => (
+            Reason::DiskSpace => {
+                (format!("{node} lacks space for a copy of {name}"), "free some space there".to_owned())
+            }
+            Reason::Verification if !mirror.work.fault.is_empty() => (
                 format!("the copies of {name} cannot be verified: {}", mirror.work.fault),
                 format!("repair that, or `quoratectl storage set {} --verify-every never`", mirror.storage),
             ),
@@ -109,16 +109,16 @@ pub fn move_obstacle(state: &State, container: &Container) -> Option<(String, St
 
 /// Returns what keeps a queued sync from its turn, other than further syncs. Volumes that run together give up their copies
 /// only when all can, because no node could take them over in between.
-pub(super) fn hindrance(state: &State, mirror: &Mirror) -> Option<&'static str> {
+pub(super) fn hindrance(state: &State, mirror: &Mirror) -> Option<Reason> {
     own_hindrance(state, mirror).or_else(|| {
         let (comes, users) = (mirror.swap?.comes, users(state, mirror));
         let mut companions = users.into_iter().flat_map(|user| mirrors_with(state, user));
         let is_held_up = companions.any(|it| is_queued_for(it, comes) && own_hindrance(state, it).is_some());
-        is_held_up.then_some("another volume that moves with it")
+        is_held_up.then_some(Reason::OtherVolume)
     })
 }
 
-fn own_hindrance(state: &State, mirror: &Mirror) -> Option<&'static str> {
+fn own_hindrance(state: &State, mirror: &Mirror) -> Option<Reason> {
     let (work, is_whole) = (&mirror.work, mirror.is_whole());
     let spares_source = |node: NodeId| mirror.swap.is_some_and(|it| it.leaves == node);
     let needs_choice = || work.damage.blocks.iter().any(|it| it.digest.is_some() || !spares_source(it.node));
@@ -130,10 +130,12 @@ fn own_hindrance(state: &State, mirror: &Mirror) -> Option<&'static str> {
     let verifies =
         work.verification.is_requested && !is_waived || matches!(work.step(), Some(CopyStep::Save | CopyStep::Confirm));
     match () {
-        () if is_whole && verifies && takes_tasks(state, mirror) => Some(VERIFICATION),
-        () if super::holder(state, mirror).is_some_and(spares_source) => Some("the end of the other copy's use"),
-        () if is_whole && needs_choice() || work.damage.is_partial && overwrites() => Some(REPAIR),
-        () if nodes(mirror, Queue::LongSyncs).any(|node| !space::has_room_for_sync(state, mirror, node)) => Some(ROOM),
+        () if is_whole && verifies && takes_tasks(state, mirror) => Some(Reason::Verification),
+        () if super::holder(state, mirror).is_some_and(spares_source) => Some(Reason::OtherCopyInUse),
+        () if is_whole && needs_choice() || work.damage.is_partial && overwrites() => Some(Reason::Repair),
+        () if nodes(mirror, Queue::LongSyncs).any(|node| !space::has_room_for_sync(state, mirror, node)) => {
+            Some(Reason::DiskSpace)
+        }
         () => None,
     }
 }

@@ -6,6 +6,7 @@ use crate::model::container::ContainerSpec;
 use crate::model::ids::{Name, NodeId, VolumeId};
 use crate::model::mirror::{Mirror, MirrorCopy};
 use crate::model::names::Names as _;
+use crate::model::reason::Reason;
 use crate::model::report::StorageFinding;
 use crate::model::storage::{Storage, StorageKind};
 use crate::state::State;
@@ -63,26 +64,23 @@ fn leaves_half_of_floor(state: &State, node: NodeId, storage: &Name, needed: u64
 }
 
 /// Returns why `node` cannot take a copy of the volume, which may grow to `size`.
-pub fn lack_of_room(state: &State, node: NodeId, storage: &Storage, volume: VolumeId, size: u64) -> Option<String> {
+pub fn lack_of_room(state: &State, node: NodeId, storage: &Storage, volume: VolumeId, size: u64) -> Option<Reason> {
     let (name, mirror) = (&storage.name, state.mirror(volume, &storage.name));
     if !storage.kind.is_mirror() || mirror.is_some_and(|it| it.copy_on(node).is_some()) {
         return None;
     } else if is_nearly_full(state, node, name) {
-        return Some(format!("its disk for storage {name} is too full for another copy"));
+        return Some(Reason::DiskTooFull { storage: name.clone() });
     } else if has_copy_of_another(state, node, name) {
         // A copy in use gets the disk new stamps, which push out the one that proves the other copy.
-        return Some(format!("its disk has copies of another node; see `quoratectl storage show {name}`"));
+        return Some(Reason::DiskHasOtherCopies { storage: name.clone() });
     }
     let content = mirror.map_or(0, |it| it.content_bytes());
     let coming = || state.mirrors_on(node, name).filter(|it| it.volume != volume).map(|it| lacking(it, node)).sum();
     if content > 0 && content > spare(state, node, name)?.saturating_sub(coming()) {
-        return Some(format!(
-            "its disk for storage {name} lacks space for the content of {}",
-            state.volume_name(volume)
-        ));
+        return Some(Reason::DiskLacksSpace { storage: name.clone(), volume: state.volume_name(volume) });
     }
     let is_refused = storage.refuses_overcommit() && promised_on(state, node, storage, Some(volume))?.exceeds(size);
-    is_refused.then(|| format!("its disk for storage {name} would be overcommitted"))
+    is_refused.then(|| Reason::DiskOvercommitted { storage: name.clone() })
 }
 
 /// Whether a copy has come to `node` with its disk, and waits for `storage adopt`.

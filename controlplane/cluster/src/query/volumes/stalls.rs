@@ -1,6 +1,7 @@
 //! Judges the volumes that nodes report as stalled: raises an alarm for each, and tells where a failover helps.
 
 use super::{Reach, reach};
+use crate::model::alarm::AlarmText;
 use crate::model::container::Container;
 use crate::model::decision::Trigger;
 use crate::model::ids::{ContainerId, Epoch, NodeId};
@@ -49,18 +50,20 @@ fn has_just_failed_over(state: &State, container: &Container, node: NodeId) -> b
 }
 
 /// Returns the subject and the text of the alarm for each stall.
-pub fn alarms(state: &State) -> impl Iterator<Item = (String, String)> {
+pub fn alarms(state: &State) -> impl Iterator<Item = (String, AlarmText)> {
     let all = state.nodes().flat_map(|node| stalls_on(state, node.id).map(move |(id, _)| (node, id)));
     all.map(|(node, id)| {
         let (name, on) = (state.container_name(id), &node.name);
         let text = match state.container(id).filter(|container| is_stalled_on(state, container, node.id)) {
-            None => format!("{name} no longer runs on {on}, but its volume hangs there; if that lasts, reboot {on}"),
+            None => AlarmText::new(format!("{name} no longer runs on {on}, but its volume hangs there"))
+                .then(format!("if that lasts, reboot {on}")),
             Some(container) => {
                 let next = match failover_helps(state, container, node.id) {
                     true => format!("it fails over if another node can take it; check the disks of {on}"),
                     false => format!("it waits; check storage {} and the kernel log of {on}", container.spec.storage),
                 };
-                format!("a volume of {name} on {on} has stalled for over {}; {next}", NodeReport::STALL)
+                AlarmText::new(format!("a volume of {name} on {on} has stalled for over {}", NodeReport::STALL))
+                    .then(next)
             }
         };
         (format!("{on}/{name}"), text)

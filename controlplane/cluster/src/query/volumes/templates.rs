@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::model::alarm::AlarmText;
 use crate::model::container::Container;
 use crate::model::ids::{Epoch, Name};
 use crate::model::inventory::TemplateSight;
@@ -11,7 +12,7 @@ use crate::state::State;
 
 /// Returns the name of each template that is missing beneath a container's files, with the text of its alarm. It counts
 /// on the container's node, or on all nodes if the container has none. Other nodes get their copies by themselves.
-pub fn missing(state: &State) -> impl Iterator<Item = (String, String)> {
+pub fn missing(state: &State) -> impl Iterator<Item = (String, AlarmText)> {
     let mut users: BTreeMap<&Name, Vec<&Container>> = BTreeMap::new();
     for template in state.templates().filter(|it| !it.path.is_empty()) {
         let up = || state.nodes().filter(|node| node.up().is_some());
@@ -30,10 +31,10 @@ pub fn missing(state: &State) -> impl Iterator<Item = (String, String)> {
         let (first, others) = users.split_first()?;
         let name = &first.spec.name;
         let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-        let text = format!(
-            "the files of template {template}, which {name}{more} cannot run without, are missing or damaged; import it \
-             again, or let `quoratectl backup restore {name} --as COPY` bring it back"
-        );
+        let text = AlarmText::new(format!(
+            "the files of template {template}, which {name}{more} cannot run without, are missing or damaged"
+        ))
+        .then(format!("import it again, or let `quoratectl backup restore {name} --as COPY` bring it back"));
         Some((template.to_string(), text))
     })
 }

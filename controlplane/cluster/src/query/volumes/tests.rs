@@ -100,7 +100,7 @@ fn run_whole(story: &mut TestCluster, text: &str) -> ContainerId {
 #[track_caller]
 fn assert_alarm(story: &TestCluster, words: &str) {
     let all = alarms(&story.state, &|_| false);
-    assert!(matches!(&all[..], [only] if only.text.contains(words)), "{all:?}");
+    assert!(matches!(&all[..], [only] if only.text.to_string().contains(words)), "{all:?}");
 }
 
 #[test]
@@ -165,7 +165,12 @@ fn update_may_repair_the_node_of_a_stale_copy_and_touches_no_other() {
         let options = UpdateOptions { step_max: Span::seconds(60), always_reboot: false, stop_blocked: false };
         story.done(Command::Update(UpdateCommand::Begin { nodes: [node].into(), options }));
         assert_eq!(next(story), waits);
-        let fail = UpdateCommand::Fail { node, entered: entered(story, node), fault: "no DRBD".into(), output: None };
+        let fail = UpdateCommand::Fail {
+            node,
+            entered: entered(story, node),
+            fault: crate::StoredReason::old("no DRBD"),
+            output: None,
+        };
         story.done(Command::Update(fail));
         story.done(Command::Update(UpdateCommand::Resume));
     };
@@ -341,7 +346,7 @@ fn group_whose_target_is_lost_stays_where_it_runs_or_at_least_gets_second_copies
     story.plan();
     assert_eq!((target_of_group(&story), story.order(members[0])), (Some(N[1]), Order::Run));
     let outlook = crate::query::moves::outlook(&story.state, story.container(members[0]));
-    assert!(matches!(outlook, crate::query::moves::Method::Restart { reason } if reason.contains("group")));
+    assert!(matches!(outlook, crate::query::moves::Method::Restart { reason } if reason.to_string().contains("group")));
 }
 
 #[test]
@@ -358,7 +363,12 @@ fn copy_of_a_node_that_stays_away_is_made_anew_where_there_is_room() {
     assert_eq!(nodes_after(&mut story, Span::seconds(599)), [N[1], N[2]]);
     has_free(&mut story, N[3], 4);
     assert_eq!(nodes_after(&mut story, REPLACE_AFTER), [N[1], N[2]]);
-    assert!(alarms(&story.state, &|_| false)[1].text.contains("the disk of node-3 for storage own is nearly full"));
+    assert!(
+        alarms(&story.state, &|_| false)[1]
+            .text
+            .to_string()
+            .contains("the disk of node-3 for storage own is nearly full")
+    );
     has_free(&mut story, N[3], 6);
     assert_eq!(nodes_after(&mut story, Span::ZERO), [N[1], N[3]]);
 }
@@ -386,7 +396,8 @@ fn lead(story: &mut TestCluster) {
 fn end_run(story: &mut TestCluster, fault: &str) {
     lead(story);
     let run = story.state.backups().runs.values().find(|run| run.attempt.is_some()).expect("a run is under way");
-    let end = RunEnd { run: run.number, losses: run.losses, fault: fault.into(), ..RunEnd::default() };
+    let end =
+        RunEnd { run: run.number, losses: run.losses, fault: crate::StoredReason::old(fault), ..RunEnd::default() };
     story.done(Command::Backup(BackupCommand::End(Box::new(end))));
 }
 
@@ -442,6 +453,8 @@ fn move_that_fails_or_is_overtaken_by_a_start_leaves_the_container_where_it_was(
 #[test]
 fn fault_of_a_move_is_stored_in_the_words_of_the_releases() {
     let mut story = cluster(&["", ""]);
+    let feature_level = level::REASONS - 1;
+    story.state = State::restore(crate::PersistentState { feature_level, ..story.state.persistent().clone() });
     let web = stopped_for_its_move(&mut story);
     story.done(Command::CloneContainer { source: web, snapshot: None, name: name("copy") });
     end_run(&mut story, "");

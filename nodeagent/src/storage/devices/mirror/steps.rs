@@ -17,6 +17,7 @@ use super::{
 };
 use crate::host::clock;
 use crate::host::error::Step as _;
+use crate::host::names::name_of;
 use crate::storage::driver::{Storages, template_folder};
 use crate::storage::error::{Result, StorageError};
 
@@ -195,7 +196,8 @@ impl StepThread {
         // Probes and failed steps are repeated every second, and would flood the agent's log.
         let is_repeated_fault = !fault_text.is_empty() && fault_text == copy.last_fault;
         if action != Action::ProbePeer && !is_repeated_fault {
-            tracing::info!(target: LOG_TARGET, %volume, port, version = order.version, error, "mirror: {action:?}");
+            let container = name_of(volume);
+            tracing::info!(target: LOG_TARGET, container, %volume, port, version = order.version, error, "{container}: mirror step {action:?}");
         }
 
         copy.keeper.done(clock::now(), action, order, result);
@@ -269,7 +271,14 @@ impl TaskThread {
         result.number = self.task.number;
         let result = Arc::new(result);
         let volume = self.resource.volume;
-        tracing::debug!(target: LOG_TARGET, %volume, fault = &*result.fault, "mirror: {:?}", self.task.step);
+        let (container, step) = (name_of(volume), self.task.step);
+        let error = Some(&*result.fault).filter(|fault| !fault.is_empty());
+        // A verification reads a volume in many parts, also in an idle cluster. Its result is an event.
+        if error.is_none() && matches!(step, CopyStep::Read | CopyStep::Compare) {
+            tracing::debug!(target: LOG_TARGET, container, %volume, "{container}: mirror task {step:?}");
+        } else {
+            tracing::info!(target: LOG_TARGET, container, %volume, error, "{container}: mirror task {step:?}");
+        }
         self.hand_back(&result);
         if result.fault.is_empty() {
             return;

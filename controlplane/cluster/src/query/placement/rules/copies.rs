@@ -4,19 +4,20 @@
 use super::Case;
 use crate::model::mirror::Mirror;
 use crate::model::names::Names as _;
+use crate::model::reason::Reason;
 use crate::model::rejection::Rejection;
 use crate::query::volumes::{self, Owner, Reach, space};
 use crate::state::State;
 
 pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     let (state, node) = (case.request.state(), case.node.id);
-    let refuse = |reason: String| Err(Rejection::NoCopy { reason: reason.into() });
+    let refuse = |reason: Reason| Err(Rejection::NoCopy { reason: state.storable(&reason) });
     if let Some((source, _)) =
         case.container.copies().filter(|_| case.request.storage.is_some_and(|it| it.kind.has_devices()))
         && let Some(source) = state.container(source)
         && volumes::reader(state, Owner::Container(source)) != Some(node)
     {
-        return refuse(format!("another node reads the files of {}", source.spec.name));
+        return refuse(Reason::SourceReadElsewhere { source: source.spec.name.clone() });
     }
     for (volume, storage) in volumes::volumes_of(state, case.container.id, &case.container.spec) {
         let size = match state.disk_with_id(crate::DiskId(volume.0)) {
@@ -34,13 +35,13 @@ pub(super) fn rule(case: &Case) -> Result<(), Rejection> {
     }
 }
 
-fn why_not(state: &State, mirror: &Mirror, case: &Case) -> String {
-    let name = state.volume_name(mirror.volume);
+fn why_not(state: &State, mirror: &Mirror, case: &Case) -> Reason {
+    let volume = state.volume_name(mirror.volume);
     let Some(copy) = mirror.copy_on(case.node.id) else {
         let nodes: Vec<String> = mirror.copies.iter().map(|copy| state.node_name(copy.node)).collect();
-        return format!("the copies of {name} are on {}", nodes.join(" and "));
+        return Reason::CopiesElsewhere { volume, nodes };
     };
-    format!("the copy of {name} there is not known to be up to date: {}", volumes::copy_text(state, mirror, copy))
+    Reason::CopyInDoubt { volume, cause: volumes::copy_condition(state, mirror, copy).into() }
 }
 
 /// Returns how much is missing on the node: 1 for each copy that is on its way, and 2 for each that is not.

@@ -141,7 +141,7 @@ fn moved_disk_gets_no_new_copy_before_it_is_adopted() {
         let storage = story.state.storage(&name("own")).expect("it is there");
         space::lack_of_room(&story.state, N[3], storage, VolumeId(999), GIB)
     };
-    assert!(lack(&story).is_some_and(|why| why.contains("copies of another node")));
+    assert!(lack(&story).is_some_and(|why| why.to_string().contains("copies of another node")));
     story.done(take_copies(N[3]));
     assert_eq!(lack(&story), None);
 }
@@ -237,5 +237,5 @@ fn recovery_remembers_which_copy_was_stale() {
     let recovered = recovered.expect("it is recovered");
     let mirror = recovered.mirror(web.into(), &name("own")).expect("it has one");
     assert_eq!(mirror.copies.iter().map(|copy| copy.was_stale).collect::<Vec<_>>(), [false, true]);
-    assert!(copy_text(&recovered, mirror, &mirror.copies[1]).contains("was stale"));
+    assert!(copy_condition(&recovered, mirror, &mirror.copies[1]).to_string().contains("was stale"));
 }

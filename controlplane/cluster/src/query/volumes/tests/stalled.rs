@@ -12,7 +12,7 @@ fn stalls_on(story: &mut TestCluster, node: NodeId, containers: &[ContainerId]) 
 }
 
 fn texts(story: &TestCluster) -> String {
-    stalls::alarms(&story.state).map(|(_, text)| text).collect::<Vec<_>>().join("\n")
+    stalls::alarms(&story.state).map(|(_, text)| text.to_string()).collect::<Vec<_>>().join("\n")
 }
 
 #[test]

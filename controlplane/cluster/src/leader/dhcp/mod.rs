@@ -2,6 +2,9 @@
 //! The log has the addresses and their leases, so neither a failover nor a new leader needs a server.
 //! Rule: a container that runs keeps its address until its lease has ended.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -126,8 +129,8 @@ impl Loop for Leases {
         if let Some(network) = state.network(&request.link.network).filter(|it| !it.plan.subnet.contains(address)) {
             let (name, subnet) = (&network.name, network.plan.subnet);
             attempt.fault = Some(format!(
-                "the DHCP server gives {address}, which is no address of {name} ({subnet}); if the site has a new subnet, \
-                 run `quoratectl network set {name} --subnet SUBNET --gateway ADDRESS`"
+                "the DHCP server gives {address}, which is not an address of {name} ({subnet}); if the site has a new \
+                 subnet, run `quoratectl network set {name} --subnet SUBNET --gateway ADDRESS`"
             ));
         }
         let router = grant.router.filter(|_| state.has_level(level::SITE));

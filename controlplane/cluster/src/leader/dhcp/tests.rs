@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::tests::Seen;
-use super::{LeasePurpose, LeaseRequest, Loops, Order};
-use crate::leader::{Failure, Reply, Task};
+use crate::leader::tests::Seen;
+
+use crate::leader::{Failure, LeasePurpose, LeaseRequest, Loops, Order, Reply, Task};
 use crate::test_cluster::*;
 use crate::*;
 
