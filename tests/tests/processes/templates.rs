@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
-use tests::processes::{Cluster, Ended, not_run, registry, run, until};
+use tests::processes::{Cluster, Ended, not_run, program, registry, run, until};
 
 /// A static program that is a whole system by itself.
 pub(super) const BUSYBOX: &str = "/bin/busybox";
@@ -434,4 +434,17 @@ fn templates_are_brought_to_another_storage_once_and_checked_there() {
         let ended = ctl(&cluster, &[&["template", "sync"], words].concat());
         assert!(matches!(ended.code, Some(4 | 5)) && ended.err.contains(says), "{words:?}: {ended:?}");
     }
+}
+
+#[test]
+fn archive_that_only_the_client_has_is_uploaded() {
+    let Some(cluster) = with_crun("template-upload") else { return };
+    packed(&cluster);
+    // This absolute path leads each process to its own working folder, so the node does not find the archive.
+    let words = ["template", "import", "os", "--storage", "shared", "--from", "/proc/self/cwd/packed.tar.gz"];
+    let mut ctl = Command::new(program("quoratectl"));
+    ctl.args(["--server", &cluster.members[0].api]).args(words).current_dir(cluster.path());
+    let ended = ctl.output().expect("it runs");
+    assert!(ended.status.success(), "{ended:?}");
+    good(&cluster, &["template", "verify", "os"]);
 }
