@@ -82,8 +82,8 @@ export const targetPage = genericPage(KINDS.backups, (route) => {
   return [runsCard((run) => run.target === route.name), coverage];
 });
 
-/** Shows the moves to a storage and its leftovers too. A run names its storage only in words. */
-export const storagePage = genericPage(KINDS.storages, (route) => [runsCard((run) => run.work.includes(` to storage ${route.name} on `)), leftoversCard(route)]);
+/** Shows the moves to a storage and its leftovers too. */
+export const storagePage = genericPage(KINDS.storages, (route) => [runsCard((run) => run.toStorage === route.name), leftoversCard(route)]);
 
 /** Returns the functions that draw the cards of a container. @param {string} container Its name, or its id with `@`. @param {() => string} name */
 export const containerCards = (container, name) => [

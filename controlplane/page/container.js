@@ -73,9 +73,9 @@ export function containerPage(route) {
 }
 
 /** @param {Api.WhyReply} why */
-function reason({ lines, decision }) {
+function reason({ lines, decision, decisionLines }) {
   // The table says what these lines say.
-  const told = lines.filter((line) => !decision || !/^\S+ (was chosen|would also have been possible)|^\d+ nodes? refused/.test(line));
+  const told = lines.filter((line) => !decisionLines.includes(line));
   return card('Why', told.map((line, at) => h(at ? 'p' : 'p.lead', {}, prose(sentence(line)))),
     decision && [quiet(`The last placement decision (${decision.trigger}):`), choices(decision)]);
 }

@@ -116,14 +116,14 @@ function flying(change) {
 /** Draws what stands around every view: the sections, the verdict in short, and the account. */
 function drawFrame() {
   const { cluster, caller, problem } = live;
-  const { tone, headline } = cluster && !problem ? cluster.verdict : { tone: 'idle', headline: 'No connection' };
+  const { tone, headline, shortHeadline } = cluster && !problem ? cluster.verdict : { tone: 'idle', headline: 'No connection', shortHeadline: '' };
   const name = cluster?.status.clusterName || 'Quorate';
   document.title = `${tone === 'good' ? '' : `${headline} · `}${route.name && `${route.name} · `}${name}`;
   document.body.classList.toggle('outdated', Boolean(problem && cluster));
   const section = (/** @type {string} */ kind) => h('a', { href: `#/${kind}`, 'aria-current': route.kind === kind && 'page' }, capital(kind || 'overview'));
   patch(byId('name'), name);
   patch(byId('sections'), SECTIONS.map(section));
-  patch(byId('verdict'), h(`a.${tone}`, { href: '#/' }, mark(tone), h('span', {}, headline.replace('All containers run, but ', ''))));
+  patch(byId('verdict'), h(`a.${tone}`, { href: '#/' }, mark(tone), h('span', {}, shortHeadline || headline)));
   const onclick = () => logOut().catch((error) => alert(`You are still logged in: ${error.message}`));
   patch(byId('account'), caller?.account && [h('span', { title: word(caller.role) }, caller.account), h('button', { onclick }, 'Log out')]);
   const others = cluster?.status.members.map((it) => [' ', h('a', { href: `${location.protocol}//${it.address?.api}/${location.hash}` }, it.name)]);

@@ -7,8 +7,8 @@ import { badge, card, link, prose, quiet, table } from './parts.js';
 import { clock, count, sentence } from './words.js';
 /** @import { Tone } from './words.js' */
 
-/** Matches the alarm of a volume that lacks a copy. */
-const COPY_ALARM = /^(?:disk )?\S+ has (?:only one|only one current|no) copy/;
+/** The alarms of a volume that lacks a copy. */
+const COPY_ALARMS = ['mirror-degraded', 'mirror-unusable'];
 
 const troubled = lazily(async () => {
   const { storages } = await call('GET /v1/storages', { page: { size: 1000 } });
@@ -17,7 +17,7 @@ const troubled = lazily(async () => {
 }, 900);
 
 /** Returns the mirrors that lack a copy. Alarms name only a few, so all are read in the background while there is one. */
-export const degraded = () => (live.cluster?.status.alarms.some((text) => COPY_ALARM.test(text)) && troubled()) || [];
+export const degraded = () => (live.cluster?.status.alarmKinds.some((kind) => COPY_ALARMS.includes(kind)) && troubled()) || [];
 
 /** @param {string} container */
 export const degradedOf = (container) => degraded().find((it) => it.container === container);

@@ -102,13 +102,18 @@ function nextNodeLoss({ noMajority, quorum, status }, capacity) {
   const short = losses.filter((loss) => !loss.covered);
   const tightest = [...losses].sort((one, other) => Number(one.memoryLeftBytes) - Number(other.memoryLeftBytes) || other.containers - one.containers)[0];
   const bound = losses.filter((loss) => loss.bound).map((loss) => loss.name);
-  const weak = quorum.advice.filter((line) => line.includes('has to confirm'));
+  const weak = adviceOn(quorum, 'fencing-class');
   return card(title,
     short.length ? answer('warn', 'Not enough failover capacity') : answer(tightest ? 'good' : 'idle', tightest ? 'Enough failover capacity' : 'No node accepts containers'),
     short.slice(0, 3).map((loss) => quiet('Without ', link('nodes', loss.name), `: ${loss.text}`)),
     !short.length && tightest && quiet('The worst case is ', link('nodes', tightest.name), `: ${bytes(tightest.memoryLeftBytes)} of memory would be left.`),
     bound.length > 0 && quiet(`Some containers can only run on ${some(bound)}, and would wait.`),
     weak.map((line) => h('p.note.warn', {}, capital(line))));
+}
+
+/** @param {Api.QuorumReply} quorum @param {string} topic */
+function adviceOn({ advice, adviceTopics }, topic) {
+  return advice.filter((_, at) => adviceTopics[at] === topic);
 }
 
 /** @param {Cluster} cluster */
@@ -120,5 +125,5 @@ function nextMemberLoss({ status, quorum, noMajority }) {
       : answer(noMajority ? 'bad' : 'warn', noMajority ? 'The majority is already lost' : 'The majority would be lost'),
     quiet(`${reachable} of ${count(voters, 'voter')} reachable, ${needed} needed.`),
     h('ul.rows', {}, status.members.map(member)),
-    quorum.advice.filter((line) => /voter/.test(line)).map((line) => quiet(prose(capital(line)))));
+    adviceOn(quorum, 'voters').map((line) => quiet(prose(capital(line)))));
 }

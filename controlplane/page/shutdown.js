@@ -10,11 +10,10 @@ import { span } from './words.js';
 
 /** Maximum number of containers in the table of the plan. */
 const SHOWN = 100;
-const SHUTDOWN_ALARM = /^the cluster (is shut|shuts) down/;
 
 /** @param {Cluster} cluster */
 export function shutdownActions({ status }) {
-  const isShutDown = status.alarms.some((alarm) => SHUTDOWN_ALARM.test(alarm));
+  const isShutDown = status.alarmKinds.includes('cluster-shut-down');
   return live.caller?.role === 'ACCOUNT_ROLE_ADMIN' && buttons([
     ['Shut down', !isShutDown, shutDown],
     ['Resume', isShutDown, () => order('Resume the cluster', 'The containers that the shutdown has stopped start again.',
