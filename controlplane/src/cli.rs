@@ -134,7 +134,7 @@ struct Run {
     /// Storage engine, chosen when the data directory is created: sled or file [default: sled]
     #[arg(long, env = "QUORATE_STORE")]
     store: Option<Backend>,
-    /// Log level or tracing filter [default: info]
+    /// Log level or tracing filter; a bare `debug` leaves libraries at `info` [default: info]
     #[arg(long, env = "QUORATE_LOG")]
     log: Option<String>,
     /// Format of the log.

@@ -103,7 +103,7 @@ pub struct Options {
     /// UUID in place of the kernel's boot id, for tests that simulate several machines on one
     #[arg(long, env = "QUORATE_AGENT_BOOT_ID", value_name = "UUID")]
     pub boot_id: Option<String>,
-    /// Filter for the log, such as `info` or `nodeagent=debug` [default: info]
+    /// Log level or tracing filter; a bare `debug` leaves libraries at `info` [default: info]
     #[arg(long, env = "QUORATE_AGENT_LOG", value_name = "FILTER")]
     pub log: Option<String>,
     /// Format of the log [default: text]

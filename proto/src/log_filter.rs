@@ -13,6 +13,9 @@ const SYNONYMS: [(&str, &str); 7] = [
     ("verbose", "debug"),
 ];
 
+/// The targets of our own lines. A bare `debug` or `trace` is for these, because libraries would log every packet.
+const OURS: [&str; 4] = ["controlplane", "quorated", "nodeagent", "quorate_agent"];
+
 /// A log setting as `tracing` should get it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct LogFilter {
@@ -39,8 +42,16 @@ impl LogFilter {
                 directives.insert(0, "info");
             }
         }
+        let directives: Vec<String> = directives.into_iter().map(for_our_crates).collect();
         LogFilter { directives: directives.join(","), warning }
     }
+}
+
+fn for_our_crates(directive: &str) -> String {
+    if !["debug", "trace", "4", "5"].iter().any(|level| level.eq_ignore_ascii_case(directive)) {
+        return directive.to_owned();
+    }
+    OURS.iter().fold("info".to_owned(), |filter, target| format!("{filter},{target}={directive}"))
 }
 
 #[cfg(test)]
@@ -57,6 +68,11 @@ mod tests {
             ("nodeagent=debug", "nodeagent=debug", false),
             ("error,nodeagent", "error,nodeagent", false),
             ("inof", "info,inof", true),
+            (
+                "verbose,h2=trace",
+                "info,controlplane=debug,quorated=debug,nodeagent=debug,quorate_agent=debug,h2=trace",
+                false,
+            ),
         ] {
             let filter = LogFilter::new(setting);
             assert_eq!((&*filter.directives, filter.warning.is_some()), (directives, warns), "{setting:?}");

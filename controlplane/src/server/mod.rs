@@ -401,6 +401,7 @@ impl Server {
         let meter = StoreMeter::default();
         let history = self.config.data_dir.join(format!("history/{}", admission.cluster));
         let applied = state.as_ref().map(State::revision).unwrap_or_default();
+        let (logged, committed) = (history.join("logged"), cluster::Revision(hard_state.commit));
         let open = move || {
             Ok::<_, ServerError>((
                 Events::open(history.join("events"), applied, events::KEPT),
@@ -445,6 +446,8 @@ impl Server {
         let tasks = vec![
             self.streams.spawn(crate::loops::run(Arc::clone(&active))),
             self.streams.spawn(crate::notify::report_outages(Arc::clone(&active))),
+            tokio::spawn(crate::event_log::run(active.handle.clone(), logged, committed)),
+            tokio::spawn(crate::event_log::follow_suspicions(active.handle.clone())),
             tokio::spawn(crate::ca_sync::run(Arc::clone(&active))),
             tokio::spawn(Readdressing::new(Arc::clone(&active), &self.config).run()),
             tokio::spawn(keep_identity_current(Arc::clone(&active), self.config.data_dir.clone())),

@@ -42,7 +42,7 @@ impl Agent {
             } else if is_waking && self.was_start_interrupted(key) {
                 // `close_vanished_epochs` takes this epoch, and its remains go when it is stopped.
             } else {
-                self.say(format!("{} {} cannot be adopted and is stopped", workload.container, workload.epoch));
+                self.say_about((workload.container, workload.epoch), "cannot be adopted and is stopped".to_owned());
                 self.stop_stray(workload);
             }
         }

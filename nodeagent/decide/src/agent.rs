@@ -259,6 +259,11 @@ impl Agent {
         self.out.push(Effect::Say(line));
     }
 
+    /// Writes a line about an epoch to the agent's log.
+    pub(crate) fn say_about(&mut self, (container, epoch): Key, text: String) {
+        self.out.push(Effect::SayAbout { container, epoch, text });
+    }
+
     /// Whether the incarnation may send heartbeats, and so earn a lease.
     pub(crate) fn may_send_heartbeats(&self) -> bool {
         let registered = match self.phase {

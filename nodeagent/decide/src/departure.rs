@@ -182,7 +182,7 @@ impl Agent {
         refused: bool,
     ) {
         let (container, epoch) = key;
-        self.say(format!("{container} {epoch} cannot migrate live: {reason}"));
+        self.say_about((container, epoch), format!("cannot migrate live: {reason}"));
         self.report_runs_on(now, key, attempt, Reported::NotLive { attempt, reason, refused });
     }
 

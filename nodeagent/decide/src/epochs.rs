@@ -77,7 +77,7 @@ impl Agent {
 
     pub(crate) fn kill_unhealthy(&mut self, now: Moment, key: Key, reason: Arc<str>) {
         let (container, epoch) = key;
-        self.say(format!("{container} {epoch} is killed: {reason}"));
+        self.say_about((container, epoch), format!("is killed: {reason}"));
         self.kill(now, key, End::Unhealthy { reason });
     }
 
@@ -244,7 +244,7 @@ impl Agent {
             Happened::Abandoned => self.close(key, end.without_memory()),
             Happened::StopFailed { reason } => {
                 let (container, epoch) = key;
-                self.say(format!("{container} {epoch} does not stop: {reason}"));
+                self.say_about((container, epoch), format!("does not stop: {reason}"));
                 self.actual.set_phase(key, Phase::Stopping { end, again: Some(now + STOP_AGAIN) });
             }
             _ => {}

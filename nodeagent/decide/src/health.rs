@@ -359,7 +359,7 @@ impl Agent {
         let grace = work.stop_grace;
 
         let (container, epoch) = key;
-        self.say(format!("{container} {epoch} is unhealthy: {reason}"));
+        self.say_about((container, epoch), format!("is unhealthy: {reason}"));
         // Another incarnation may adopt this epoch. The note makes the next agent end it.
         if policy == OnQuorumLoss::Keep {
             self.write(Record::Stopping { container, epoch });

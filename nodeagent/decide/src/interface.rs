@@ -359,6 +359,12 @@ pub enum Effect {
     },
     /// Write a line to the log.
     Say(String),
+    /// Write a line about an epoch to the log. The driver puts the container's name before it.
+    SayAbout {
+        container: ContainerId,
+        epoch: Epoch,
+        text: String,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

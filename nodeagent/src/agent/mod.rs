@@ -3,6 +3,7 @@
 //! Everything that may have to wait (disk, containers, connection to the leader) is on other threads.
 //! Absent: choices. `link`, `work`, `guarding` and `journal` know how to carry out an effect.
 
+mod container_log;
 mod leaving;
 mod status;
 
@@ -205,6 +206,7 @@ struct AgentLoop {
     facts_are_whole: bool,
     seek_wanted: bool,
     core: decide::Agent,
+    container_log: container_log::ContainerLog,
     guarding: Guarding,
     journal: Writer,
     credentials: Credentials,
@@ -322,6 +324,7 @@ impl AgentLoop {
             facts_are_whole: false,
             seek_wanted: false,
             core,
+            container_log: Default::default(),
             guarding,
             journal,
             credentials,
@@ -412,6 +415,7 @@ impl AgentLoop {
     }
 
     fn tell_core(&mut self, input: Input) {
+        self.container_log.note_input(&input, self.core.journal());
         let (now, before) = (clock::now(), self.core.lease_end());
         let effects = self.core.handle(now, input);
         if let Some(end) = before.filter(|end| self.core.lease_end() > Some(*end)) {
@@ -419,6 +423,7 @@ impl AgentLoop {
             self.least_left = Some(self.least_left.map_or(left, |least| least.min(left)));
         }
         for effect in workers::starts_by_rank(effects) {
+            container_log::ContainerLog::note_effect(&effect);
             self.carry_out(effect);
         }
     }
@@ -500,7 +505,11 @@ impl AgentLoop {
             Effect::Mirrors(stage) => self.containers.storages().leave_mirrors(stage),
             Effect::Farewell => self.farewell = true,
             Effect::Wake { at } => self.wake = Instant::now() + clock::until(at),
-            Effect::Say(line) => tracing::info!(node = %self.identity.node, "{line}"),
+            // `ContainerLog` has written it.
+            Effect::SayAbout { .. } => {}
+            Effect::Say(line) => {
+                tracing::info!(node = %self.identity.node, "{}", proto::program_output::loggable(&line))
+            }
         }
     }
 

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use cluster::agent::WantedSpec;
 use cluster::{BackupSpec, ContainerId};
+use proto::program_output::loggable;
 
 use super::disk_steps::Running;
 use super::pause::{self, Pause};
@@ -22,6 +23,7 @@ use super::{Containers, NotRun};
 use crate::chain;
 use crate::host::error::Step as _;
 use crate::host::exec::Program;
+use crate::host::names::name_of;
 use crate::host::starters::{GUEST, exec, label_of, leaf};
 use crate::storage::backup::link::{Cause, Failure, Reply, Request, write_line};
 use crate::storage::backup::relay::Relay;
@@ -400,7 +402,11 @@ impl Debts<'_> {
         if std::mem::take(&mut self.is_after_due)
             && let Err(failure) = self.run("after", &self.beside.hooks.after, || false)
         {
-            tracing::warn!(container = %self.beside.key.0, error = failure.text, "the program after a backup has failed");
+            tracing::warn!(
+                container = name_of(self.beside.key.0),
+                error = loggable(&failure.text),
+                "the program after a backup has failed"
+            );
         }
     }
 
@@ -447,6 +453,13 @@ impl Debts<'_> {
         let Some((pause, reply)) = self.pause_plan().and_then(|plan| Pause::begin(&plan).ok()) else {
             return Reply::default();
         };
+        if reply.is_frozen {
+            tracing::info!(
+                container = name_of(self.beside.key.0),
+                epoch = self.beside.key.1.0,
+                "running -> frozen, for a backup or snapshot"
+            );
+        }
         self.pause = Some(pause);
         reply
     }
@@ -457,6 +470,13 @@ impl Debts<'_> {
         if let (0, Some(plan)) = (reply.pause_ms, self.pause_plan()) {
             let _ = pause::thaw(&plan.group, &plan.bundle);
         }
+        let (container, epoch) = self.beside.key;
+        tracing::info!(
+            container = name_of(container),
+            epoch = epoch.0,
+            elapsed_ms = reply.pause_ms,
+            "its pause for a backup or snapshot is over"
+        );
         let mut pauses = lock(&self.containers.backups.pauses);
         pauses.retain(|_, until| until.elapsed() < HOOK_MAX);
         pauses.insert(self.beside.key, Instant::now());

@@ -17,6 +17,7 @@ use super::Containers;
 use crate::chain;
 use crate::config::Config;
 use crate::host::cgroups::Hierarchies;
+use crate::host::names::name_of;
 use crate::host::starters::{leaf, leaf_of};
 use crate::host::workload::Workload;
 use crate::identity::{self, Identity};
@@ -203,11 +204,16 @@ impl Containers {
         let (container, epoch) = order.key;
         if let Err(NotStarted::Claim(error) | NotStarted::Failed(error) | NotStarted::NotResumed(error)) = &outcome {
             let log = image.keep_log(error);
-            tracing::warn!(%container, %epoch, %error, log = %log.display(), "its memory could not be restored");
+            tracing::warn!(container = name_of(container), epoch = epoch.0, %error, log = %log.display(), "its memory could not be restored");
         }
         let lost = losses::of(&self.starters.run_dir().join("bundles").join(leaf(container, epoch)));
         if !lost.is_empty() {
-            tracing::warn!(%container, %epoch, lost, "the live migration has lost part of its state");
+            tracing::warn!(
+                container = name_of(container),
+                epoch = epoch.0,
+                lost,
+                "the live migration has lost part of its state"
+            );
             *self.moves.news.0.lock().unwrap_or_else(PoisonError::into_inner) = true;
             self.moves.news.1.notify_all();
             // The members must hear of the loss before they hear that it runs, or the move would be called a success.
@@ -240,7 +246,13 @@ impl Containers {
         match stream(&frozen, sender, pause_max) {
             Ok(bytes) => {
                 let elapsed_ms = began.elapsed().as_millis();
-                tracing::info!(container = %key.0, epoch = %key.1, bytes, elapsed_ms, "the target has its memory");
+                tracing::info!(
+                    container = name_of(key.0),
+                    epoch = key.1.0,
+                    bytes,
+                    elapsed_ms,
+                    "the target has its memory"
+                );
                 self.moves.frozen().insert(key, frozen);
                 Ok(())
             }
@@ -273,7 +285,11 @@ impl Containers {
         while pre_copy::goes_on(&sizes) && began.elapsed() + took < within && has_room(&sizes) {
             let (start, round) = (Instant::now(), plan.image.round(plan.rounds + 1));
             if !send_round(plan, sender, began + within, &wanted)? {
-                tracing::warn!(container = %key.0, round = plan.rounds + 1, "a round of the pre-copy has failed or is late");
+                tracing::warn!(
+                    container = name_of(key.0),
+                    round = plan.rounds + 1,
+                    "a round of the pre-copy has failed or is late"
+                );
                 (1..=plan.rounds + 1).for_each(|round| plan.image.round(round).discard());
                 plan.rounds = 0;
                 break;
@@ -283,7 +299,12 @@ impl Containers {
             (plan.rounds, took) =
                 (plan.rounds + 1, if sizes.len() > 1 { start.elapsed() } else { start.elapsed() / 4 });
         }
-        tracing::info!(container = %key.0, ?sizes, elapsed_ms = began.elapsed().as_millis(), "its memory is pre-copied");
+        tracing::info!(
+            container = name_of(key.0),
+            ?sizes,
+            elapsed_ms = began.elapsed().as_millis(),
+            "its memory is pre-copied"
+        );
         self.end_backups(key);
         self.storages.volume_of(&plan.leaf).inspect(|volume| volume.flush());
         if wanted.load(Ordering::Relaxed) { Ok(()) } else { Err(INTERRUPTED.to_owned()) }

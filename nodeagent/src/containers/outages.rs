@@ -3,17 +3,17 @@
 //! Absent: when a workload is abandoned, which `decide` says.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use cluster::{ContainerId, Name};
 use guard::containment::{Note, Writes};
 
 use super::Containers;
 use crate::host::error::Step as _;
+use crate::host::names::name_of;
 use crate::host::starters::{key_of, leaf};
 use crate::host::{clock, workload};
 use crate::network;
@@ -109,7 +109,11 @@ impl Containers {
                 let _ = mount_points::remove(&bundle);
                 if containers.stop(key, Duration::ZERO).is_ok() && mount_points::remove(&bundle).is_ok() {
                     let _ = fs::remove_dir_all(bundle);
-                    tracing::info!(container = %key.0, epoch = %key.1, "the abandoned container is cleared away");
+                    tracing::info!(
+                        container = name_of(key.0),
+                        epoch = key.1.0,
+                        "the abandoned container is cleared away"
+                    );
                 }
                 containers.clearing().remove(&key);
             });

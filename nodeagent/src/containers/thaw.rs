@@ -16,6 +16,7 @@ use guard::{Policy, cgroup};
 
 use super::Containers;
 use crate::host::error::Step as _;
+use crate::host::names::name_of;
 use crate::host::starters::{key_of, leaf};
 use crate::migration::checkpoint::dump::MARK;
 use crate::work::{Key, WorkError};
@@ -78,7 +79,7 @@ impl Containers {
             for key in spared.iter().filter(|key| plugged.iter().any(|(name, _)| key_of(name) == Some(**key))) {
                 let netns = self.host_pid(*key).and_then(|pid| File::open(format!("/proc/{pid}/ns/net")).ok());
                 if let Some(Err(error)) = netns.map(|netns| network::pause::announce(&netns)) {
-                    tracing::warn!(container = %key.0, %error, "cannot announce its addresses");
+                    tracing::warn!(container = name_of(key.0), %error, "cannot announce its addresses");
                 }
             }
         }

@@ -507,6 +507,7 @@ impl World {
                 }
             }
             Effect::Say(text) => self.say_agent(id, || text.clone()),
+            Effect::SayAbout { container, epoch, text } => self.say_agent(id, || format!("{container} {epoch} {text}")),
             Effect::Deadline { .. } | Effect::GuardTerms { .. } | Effect::Latch { .. } | Effect::Mirrors(_) => {}
         }
     }

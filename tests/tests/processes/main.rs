@@ -15,6 +15,7 @@ mod confirm_down;
 mod exec;
 mod everyday_commands;
 mod idle;
+mod logs;
 mod restarted_agents;
 mod clients;
 mod manifests;

@@ -339,7 +339,7 @@ impl Bench {
                 self.wake = Some(*at);
                 return Vec::new();
             }
-            Effect::Say(_) => return Vec::new(),
+            Effect::Say(_) | Effect::SayAbout { .. } => return Vec::new(),
             _ => self.orders.push(effect.clone()),
         }
         if let Some(input) = Guardian::input_of(&effect) {
@@ -438,6 +438,7 @@ pub fn line(effect: &Effect) -> String {
         Effect::Farewell => "farewell".to_owned(),
         Effect::Wake { .. } => "wake".to_owned(),
         Effect::Say(text) => format!("say {text}"),
+        Effect::SayAbout { container, epoch, text } => format!("say {container} {epoch} {text}"),
     }
 }
 
