@@ -1,10 +1,20 @@
-//! Checks the modules inside the agent and the member: they use each other in one direction, only `storage` knows the
+//! Checks the modules inside `cluster` and the programs: they use each other in one direction, only `storage` knows the
 //! kinds of storage, and drivers fail with types.
 
 use super::*;
 
-/// The top-level modules of a program. Each uses only those before it.
-const ORDER: [(&str, &str); 2] = [
+/// The modules in a folder. Each uses only those before it.
+const ORDER: [(&str, &str); 4] = [
+    (
+        "controlplane/cluster/src/",
+        "level model event command agent state query apply planner leader invariants test_cluster",
+    ),
+    (
+        "ctl/src/commands/",
+        "plan runs joining waiting warnings storage_facts copies upload health folder network service spec template apply member \
+         container disk backup storage validate join cluster group node account api_calls completion dev events notify operation \
+         reconnect status report",
+    ),
     (
         "nodeagent/src/",
         "not_run host network storage migration runtime identity config guarding journal link workers work containers host_checks \
@@ -12,7 +22,7 @@ const ORDER: [(&str, &str); 2] = [
     ),
     (
         "controlplane/src/",
-        "clock secret acting private_file identity_file events long_tasks agent_sessions usage_history hindrances run_progress store encryption runtime member \
+        "clock secret acting private_file identity_file events long_tasks agent_sessions usage_history hindrances run_progress store encryption runtime event_log member \
          ca_sync rpc agents alarms notify leader loops api http config telemetry server recovery cli",
     ),
 ];
@@ -41,12 +51,28 @@ fn names_behind<'t>(code: &'t str, prefix: &str) -> Vec<&'t str> {
     names
 }
 
+/// Returns the module of each item that `lib.rs` exports by name. An import of such an item is one of its module.
+fn exported(lib: &str) -> BTreeMap<&str, &str> {
+    let mut modules = BTreeMap::new();
+    for export in lib.split("pub use ").skip(1).filter_map(|rest| rest.split(';').next()) {
+        let mut words = export.split(|it: char| !it.is_alphanumeric() && it != '_').filter(|word| !word.is_empty());
+        let module = words.next().unwrap_or_default();
+        let is_item = |word: &&str| !export.contains(&format!("{word}::"));
+        modules.extend(words.filter(is_item).map(|item| (item, module)));
+    }
+    modules
+}
+
 fn directions(tree: &Tree) -> Vec<String> {
     let mut found = Vec::new();
     for (folder, order) in ORDER {
         let place = |module: &str| order.split_whitespace().position(|it| it == module);
+        let lib = tree.rust().find(|(file, _)| file.strip_prefix(folder) == Some("lib.rs"));
+        let exported = exported(lib.map_or("", |(_, text)| text));
+        let root = format!("crate::{}", folder.split_once("src/").map_or("", |(_, path)| path).replace('/', "::"));
         for (file, text) in tree.rust().filter(|(file, _)| !is_test(file)) {
-            let Some(path) = file.strip_prefix(folder).filter(|path| !["lib.rs", "main.rs"].contains(path)) else {
+            let Some(path) = file.strip_prefix(folder).filter(|path| !["lib.rs", "main.rs", "mod.rs"].contains(path))
+            else {
                 continue;
             };
             let parts: Vec<&str> = path.trim_end_matches(".rs").split('/').filter(|part| *part != "mod").collect();
@@ -55,8 +81,9 @@ fn directions(tree: &Tree) -> Vec<String> {
                 continue;
             };
             let code: String = shipped(text).map(|(_, line)| line).collect::<Vec<_>>().join("\n");
-            let used = [names_behind(&code, "crate::"), names_behind(&code, &"super::".repeat(parts.len()))].concat();
-            let above = used.into_iter().filter(|module| place(module).is_some_and(|theirs| theirs > own));
+            let used = [names_behind(&code, &root), names_behind(&code, &"super::".repeat(parts.len()))].concat();
+            let used = used.into_iter().map(|name| exported.get(name).copied().unwrap_or(name));
+            let above = used.filter(|module| place(module).is_some_and(|theirs| theirs > own));
             found.extend(above.map(|module| format!("{file} uses {module}, which stands above it")));
         }
     }
@@ -73,10 +100,19 @@ fn modules_use_each_other_in_one_direction() {
         ),
         ("nodeagent/src/host/mod.rs", "use super::network;\n// crate::agent"),
         ("nodeagent/src/loose.rs", ""),
+        ("controlplane/cluster/src/lib.rs", "pub use model::ids::*;\npub use state::{Brake, State};"),
+        ("controlplane/cluster/src/model/job.rs", "use crate::NodeId;\nfn a(_: &crate::State) {}"),
+        ("ctl/src/commands/disk.rs", "use crate::commands::storage::copies;\nuse crate::output::status;"),
         ("nodeagent/src/storage/block/image.rs", "use super::super::runtime;\nfn a() { crate::runtime::oci::b() }"),
     ]);
-    let what =
-        ["host/mod.rs uses network", "loose.rs: its module has no place", "image.rs uses runtime", "auth.rs uses api"];
+    let what = [
+        "job.rs uses state",
+        "disk.rs uses storage",
+        "host/mod.rs uses network",
+        "loose.rs: its module has no place",
+        "image.rs uses runtime",
+        "auth.rs uses api",
+    ];
     bites(directions(&tree), &what);
 }
 

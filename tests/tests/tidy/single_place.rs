@@ -69,6 +69,8 @@ fn raft_and_sled_stand_behind_one_module_each() {
 fn codes(tree: &Tree) -> Vec<String> {
     let rooms = [
         "proto/src/",
+        // The API and the client both choose a backup to restore, and refuse alike.
+        "nodeagent/backup-history/src/choice.rs",
         // The API, and the answers of a member that has no state yet.
         "controlplane/src/api/",
         "controlplane/src/rpc/",
