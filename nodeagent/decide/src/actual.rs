@@ -22,7 +22,7 @@ pub struct Work {
 /// The state of an epoch. It only moves down this list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// The intent to start it is being written, as the journal record `intent`. The driver knows nothing of it yet.
+    /// The intent to start the epoch is being written, as the journal record `intent`. The driver has no order yet.
     Beginning {
         intent: u64,
     },
@@ -120,8 +120,8 @@ impl Work {
         matches!(self.phase, Phase::Beginning { .. } | Phase::Starting | Phase::Running)
     }
 
-    /// Whether the driver was not yet told to stop it.
-    pub fn is_untouched(&self) -> bool {
+    /// Whether the epoch is not closing, and the driver has no order to stop it yet.
+    pub fn has_no_stop_order(&self) -> bool {
         self.is_living() || matches!(self.phase, Phase::Halting { .. })
     }
 

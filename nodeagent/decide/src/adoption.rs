@@ -40,7 +40,7 @@ impl Agent {
             if is_waking && self.may_adopt(workload) {
                 self.adopt(now, workload);
             } else if is_waking && self.was_start_interrupted(key) {
-                // `close_vanished_epochs` takes this epoch, and its remains go when it is stopped.
+                // Nothing to do here: `close_vanished_epochs` notes the interrupted start, and a later stop cleans up.
             } else {
                 self.say_about((workload.container, workload.epoch), "cannot be adopted and is stopped".to_owned());
                 self.stop_stray(workload);
@@ -67,7 +67,7 @@ impl Agent {
         was_begun && !self.journal.is_closed(workload.container, workload.epoch)
     }
 
-    /// Whether the last agent ended while it started this epoch, in an incarnation that can go on.
+    /// Whether the last agent ended in the middle of starting this epoch, and the epoch's incarnation is still current.
     fn was_start_interrupted(&self, (container, epoch): Key) -> bool {
         let incarnation_goes_on = self.is_same_boot() && self.journal.life == Life::Current;
         if !incarnation_goes_on {
@@ -108,8 +108,8 @@ impl Agent {
         self.out.push(Effect::Stop { container, epoch, grace: Span::ZERO });
     }
 
-    /// Closes the epochs that the journal has as begun and the first listing did not account for, so that they never
-    /// start again.
+    /// Closes the epochs that are begun in the journal but missing from the first listing, so that they never start
+    /// again.
     fn close_vanished_epochs(&mut self) {
         for (key, begun) in self.journal.begun_epochs() {
             if self.actual.contains(key) {

@@ -46,7 +46,7 @@ pub struct Agent {
     pub(crate) class: ClassMessage,
     pub(crate) findings: Findings,
     pub(crate) heartbeats: Heartbeats,
-    /// The newest membership that a voter has named.
+    /// The newest membership that came with a voter's acknowledgement.
     pub(crate) membership: Option<Arc<MembershipIdentity>>,
     pub(crate) session: Session,
     pub(crate) desired: Desired,
@@ -64,7 +64,7 @@ pub struct Agent {
     pub(crate) pauses: crate::pauses::Pauses,
     /// The number of the last `Effect::ListWorkloads` that was ordered.
     pub(crate) listings_ordered: u64,
-    /// The number of the last one that was answered.
+    /// The number of the last `Effect::ListWorkloads` that was answered.
     pub(crate) listings_answered: u64,
     /// Something has changed that reconciliation depends on.
     pub(crate) needs_reconcile: bool,
@@ -144,7 +144,7 @@ impl Agent {
 
     /// Passes the input to the part of the agent that it concerns.
     fn take_input(&mut self, now: Moment, input: Input) {
-        // Reconciliation visits every container, so the inputs that arrive all the time do not cause one by themselves.
+        // Reconciliation is costly, because it visits every container. So frequent inputs do not trigger it.
         let is_routine = matches!(
             input,
             Input::Tick
@@ -237,8 +237,8 @@ impl Agent {
         self.journal.boot == self.config.boot
     }
 
-    /// Whether the journal is of an earlier generation. Then everything that runs, `keep` or not, ends before the node enters
-    /// the new one, whose members may have assigned the containers elsewhere *(8)*.
+    /// Whether the journal is from an earlier generation of the cluster. In that case all containers, even those of
+    /// policy `keep`, must end before the node registers again: the new members may have assigned them elsewhere *(8)*.
     pub(crate) fn changes_generation(&self) -> bool {
         let served = self.journal.generation;
         let has_served_any = served != Generation::default();
@@ -275,7 +275,7 @@ impl Agent {
         if self.durable < registered || self.journal.life != Life::Current {
             return false;
         }
-        // The members count on the guard to kill the containers when the lease ends, and within the named terms.
+        // The members count on the guard to kill the containers when the lease ends, within the announced kill time.
         let Some(guard) = &self.guard else { return false };
         let watches_incarnation = guard.alive && guard.incarnation == self.journal.incarnation && !guard.latched;
         watches_incarnation && self.terms.are_enforced_by(guard)
@@ -296,7 +296,7 @@ impl Agent {
         let due_times = [
             stop_retry,
             self.next_muting(now),
-            self.next_release(now),
+            self.next_release_deadline(now),
             self.outages.next_abandon(),
             self.next_leaving_deadline(now),
             lease_end,

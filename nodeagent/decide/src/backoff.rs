@@ -1,8 +1,8 @@
-//! Calculates how long to wait before the next try. The wait doubles while tries fail soon.
+//! Calculates how long to wait before the next try. The wait doubles with each try that fails quickly.
 
 use cluster::Span;
 
-/// A session that ends sooner counts as failed, because what ended it will probably end the next one too.
+/// A session shorter than this counts as failed, because the same cause will probably end the next session too.
 const SHORT: Span = Span::millis(1_000);
 
 /// Holds the length of the next wait.

@@ -1,11 +1,12 @@
 //! Records in a volume which epoch of its container may use it. This is a second check beside the leader's assignment.
-//! The record is a ring of eight slots of 4 KiB, each with a checksum. The claim of epoch e is written to slot e mod 8 and,
-//! once that is confirmed, to the next slot too. The highest epoch in the ring counts, and an unreadable slot refuses every
-//! start.
+//! The record is a ring of eight slots of 4 KiB, each with a checksum. The claim of epoch e is written to slot e mod 8
+//! and, once that is confirmed, to the next slot too. The highest epoch in the ring counts. While any slot is
+//! unreadable, every start is refused.
 //!
-//! The ring and the second copy protect against delayed writes. A node that was cut off can have one unconfirmed write, never
-//! two, and the storage may carry it out at any later time. It can only hit a slot of its own epoch, and every newer claim has
-//! a copy elsewhere *(19)*. The ring is no lock: checking and writing are two steps. It detects mistakes and does not fence.
+//! The ring and the second copy protect against delayed writes. A node that was cut off has at most one unconfirmed
+//! write, which the storage may carry out at any later time. That write overwrites only one slot, so one copy of every
+//! newer claim survives *(19)*. The ring is not a lock, because checking and writing are two steps. It detects mistakes
+//! and does not fence.
 
 use std::error::Error;
 
@@ -80,8 +81,8 @@ impl<M: Medium> Ring<M> {
         if let Some(newest) = self.newest()? {
             check_succession(wanted, newest)?;
         }
-        // The claim goes into two slots, one after the other. With a single copy, the delayed write of an epoch a whole
-        // ring earlier could overwrite it.
+        // The claim goes into two slots, one after the other. A single copy could be overwritten by the delayed write
+        // of an older epoch that uses the same slot.
         let first_slot = wanted.epoch.0 % SLOTS;
         let second_slot = (first_slot + 1) % SLOTS;
         self.write(first_slot, wanted)?;
@@ -148,7 +149,8 @@ fn check_succession<E: Error>(wanted: &Claim, found: Claim) -> Result<(), ClaimF
     }
     let wanted = Box::new(*wanted);
 
-    // Two recoveries without a common majority made two generations of the same number, and neither is the later one.
+    // Two recoveries without a common majority can create different generations with the same number. Neither is the
+    // later one, so neither may take the volumes of the other.
     if wanted.generation.number == found.generation.number && wanted.generation.id != found.generation.id {
         return Err(ClaimFault::Other { wanted, found });
     }

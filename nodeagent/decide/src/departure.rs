@@ -1,7 +1,7 @@
-//! The source's side of a live migration: has the container frozen and its memory sent, then kills it or lets it run
-//! on.
-//! The kill is the point of no return. It needs the target's confirmation, an order that still stands, and a lease.
-//! An attempt is begun once, even across restarts of the agent: a target must never hold memory that has run on.
+//! The source's side of a live migration. The driver freezes the container and sends its memory. This module then
+//! decides whether the container is killed or runs on. The kill is the point of no return. It needs the target's
+//! confirmation, an order that still stands, and a lease. Each attempt begins at most once, even across restarts of the
+//! agent. Otherwise the target could hold memory that is outdated, because the container has run on since it was sent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,11 +36,11 @@ struct Departure {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// The attempt waits until the journal record `record` is on disk, and with it the revision of the order.
+    /// The attempt waits until the journal is on disk up to `record`. The revision of the order is then on disk too.
     AwaitingJournal { record: u64 },
     /// The driver was told to send the memory.
     Sending { since: Moment },
-    /// The attempt hangs with its storage. The failure is being reported, and the driver has yet to answer.
+    /// The attempt hangs because its storage is lost. The failure is being reported, and the driver has not answered.
     GivenUp,
     /// The container runs on, and that is being reported.
     RunsOn,
@@ -103,7 +103,7 @@ impl Agent {
             self.fail_attempt(now, key, attempt, "the agent of its node was restarted");
             return;
         }
-        // The next agent can make the same check only if the revision of the order is on disk.
+        // Wait until the revision of the order is on disk, because the next agent needs it for the check above.
         if self.durable < record {
             return;
         }
@@ -120,8 +120,8 @@ impl Agent {
         let (container, epoch) = key;
         let step = self.departures.step(key);
         // An attempt that was reported as failed must not succeed after all, whatever the desired set still says.
-        let is_open = self.actual.is_running(key) && step != Some(Step::GivenUp);
-        let purpose = if is_open { self.ordered_purpose(key, attempt) } else { None };
+        let may_succeed = self.actual.is_running(key) && step != Some(Step::GivenUp);
+        let purpose = if may_succeed { self.ordered_purpose(key, attempt) } else { None };
 
         // The kill is the point of no return. It gets no grace, because that would thaw the container, and whatever
         // it did then would be missing from the memory at the target.
@@ -163,10 +163,10 @@ impl Agent {
     fn has_lost_storage(&self, (container, _): Key) -> bool {
         let Some(item) = self.desired.item(container) else { return false };
         let Some(spec) = self.desired.spec(item.spec) else { return false };
-        self.outages.hangs(spec)
+        self.outages.has_lost_storage_of(spec)
     }
 
-    /// Reports that the attempt has failed for a reason that need not hinder another one.
+    /// Reports that the attempt has failed, but that another attempt may succeed.
     fn fail_attempt(&mut self, now: Moment, key: Key, attempt: Revision, reason: &str) {
         let refused = false;
         self.report_not_live(now, key, attempt, reason.into(), refused);

@@ -14,7 +14,8 @@ use crate::journal::{Journal, Life};
 
 #[derive(Clone, Debug, Default)]
 pub struct Desired {
-    /// `None` until this agent has accepted a set for its incarnation. Until then nothing is wanted and nothing unwanted.
+    /// `None` until this agent has accepted a set for its incarnation. Until then, a container that is missing here
+    /// must not be taken for unwanted.
     accepted: Option<Accepted>,
 }
 
@@ -35,16 +36,16 @@ pub enum Dropped {
 }
 
 impl Desired {
-    /// Replaces the set, or says why not. Keeps specs of earlier sets while the new one refers to them.
+    /// Replaces the set, or returns why `set` was dropped. Keeps the specs of earlier sets that the new set refers to.
     pub fn accept(&mut self, set: &DesiredSet, journal: &Journal) -> Result<(), Dropped> {
         if set.generation != journal.generation {
             return Err(Dropped::OtherGeneration { theirs: set.generation });
         }
         // The containers of another incarnation, or of one that is ending, may have been assigned elsewhere since.
-        let is_for_other = set.incarnation != journal.incarnation;
-        let skips_checks = is_for_other && planted!("desired-set-of-another-incarnation");
+        let is_for_other_incarnation = set.incarnation != journal.incarnation;
+        let skips_checks = is_for_other_incarnation && planted!("desired-set-of-another-incarnation");
         let has_ended = journal.life != Life::Current;
-        if (is_for_other && !skips_checks) || has_ended {
+        if (is_for_other_incarnation && !skips_checks) || has_ended {
             return Err(Dropped::OtherIncarnation { theirs: set.incarnation });
         }
         // A late set could name an epoch that this node has closed and forgotten, and so start it a second time.

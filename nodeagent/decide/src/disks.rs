@@ -1,6 +1,7 @@
-//! Mounts and releases the shared disks of running containers, as their reservations say, and reports on them.
-//! A number is mounted at most once: the journal has it before the mount, and has its end before that is reported.
-//! A holder that does not let go in time is killed, and the end of its epoch frees the disk.
+//! Mounts and releases the shared disks of running containers, as their reservations say, and reports on them. Each
+//! reservation has a number, and is mounted at most once: the number is in the journal before the mount begins. The
+//! release is in the journal before it is reported. A container that does not release a disk in time is killed, and the
+//! end of its epoch frees the disk.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -16,18 +17,19 @@ use crate::interface::Effect;
 use crate::journal::{DiskNote, MountNote, Record};
 use crate::reports::Repeat;
 
-/// Time beyond the stop grace in which the driver kills the users of a disk and the kernel writes what they left.
+/// Time that a release may take after the stop grace. In this time the driver kills the processes that use the disk,
+/// and the kernel writes their cached data.
 const UNMOUNT_WITHIN: Span = Span::seconds(15);
 
 /// An order about one shared disk of one container. The driver carries them out in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskStep {
-    /// Write this line to the file `state` inside. From the first of these on, send `Booted` and `Asked`.
+    /// Write this line to the file `state` in the container. After the first `Show`, also send `Booted` and `Asked`.
     Show(String),
-    /// Mount the disk and run `up`. Sends `Mounted`, then `Up`, or else `Failed`.
+    /// Mount the disk and run the container's program `up`. Sends `Mounted` and then `Up`, or `Failed` if a part fails.
     Mount(MountOrder),
-    /// End `up`, run `down` if there is a grace, and unmount; after `grace` kill what uses the disk. Ends in `LetGo`.
-    /// Another order may come with a shorter grace, which then counts.
+    /// End `up`, run the program `down` if there is a grace, and unmount. After `grace`, kill the processes that use
+    /// the disk. Ends in `LetGo`. A second order may shorten the grace.
     Release { grace: Span },
     /// Do the job that the disk names. Ends in `JobOver`.
     Job,
@@ -35,7 +37,7 @@ pub enum DiskStep {
     EndJob,
 }
 
-/// The result of a [`DiskStep`], or an event without one.
+/// The result of a [`DiskStep`], or an event that no step has caused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskHappened {
     Booted,
@@ -78,9 +80,9 @@ struct Attachment {
     /// The driver was told to do the job of the note.
     is_job_running: bool,
     /// The number of a job that an earlier agent may have begun, or 0.
-    earlier_job: u64,
+    inherited_job: u64,
     has_booted: bool,
-    /// The container is to stop once it has let go.
+    /// The container is to stop once it has released its disks.
     is_ending: bool,
     /// The newest request of a program in the container, with its serial number.
     ask: Option<(u64, DiskAsk)>,
@@ -100,7 +102,7 @@ enum Step {
     Mounted,
     /// `up` has succeeded.
     Held,
-    /// It must be released, because `up` has failed, or because an earlier agent ended midway.
+    /// The disk must be released: `up` has failed, or an earlier agent ended in the middle of a mount or a release.
     Unsound {
         fault: Option<Arc<str>>,
     },
@@ -123,7 +125,7 @@ impl Attachment {
         };
         Attachment {
             has_booted: wanted.part.claim == DiskClaim::Asked,
-            earlier_job: note.job,
+            inherited_job: note.job,
             wanted,
             note,
             record: 0,
@@ -160,10 +162,10 @@ impl Attachment {
         }
     }
 
-    /// Returns its report. `durable` is the number of the journal's last record that is on disk.
+    /// Returns the report about this disk. `durable` is the number of the last journal record that is on disk.
     fn finding(&self, (container, epoch): Key, durable: u64) -> DiskFinding {
-        // The end of a mount or a job is reported only once it is on disk. The leader hands the disk on after that
-        // report, so the next agent must find the end in the journal.
+        // A release or a job's result is reported only once it is in the journal on disk. After that report the leader
+        // may give the disk to another container, so a restarted agent must not use it again.
         let is_durable = self.record <= durable;
         let mount_state = match (&self.step, &self.note.mount) {
             (_, MountNote::LetGo { fault }) if is_durable => Some(MountState::LetGo { fault: fault.clone() }),
@@ -197,7 +199,7 @@ fn all_disks_of(key: Key) -> RangeInclusive<AttachmentKey> {
 }
 
 impl Disks {
-    /// Whether the container has begun to let go of its disks in order to stop. There is no way back.
+    /// Whether the container has begun to release its disks in order to stop. Such a stop cannot be cancelled.
     pub fn is_ending(&self, key: Key) -> bool {
         self.attachments.range(all_disks_of(key)).any(|(_, attachment)| attachment.is_ending)
     }
@@ -235,8 +237,8 @@ impl Agent {
         }
     }
 
-    /// Makes a container that is to stop let go of its disks. Returns whether it still has any.
-    pub(crate) fn releases_first(&mut self, key: Key) -> bool {
+    /// Marks all disks of a container for release, because it is to stop. Returns whether any is not released yet.
+    pub(crate) fn begin_releasing_disks(&mut self, key: Key) -> bool {
         let mut has_any = false;
         for (_, attachment) in self.disks.attachments.range_mut(all_disks_of(key)) {
             attachment.is_ending = true;
@@ -253,7 +255,7 @@ impl Agent {
         match (event, attachment.step.clone()) {
             (DiskHappened::Booted, _) => attachment.has_booted = true,
             (DiskHappened::Asked(ask), _) => {
-                // The clock of this boot serves as serial number, because it outlives the agent.
+                // The serial number is the time since boot, so it keeps rising after a restart of the agent.
                 let last_serial = attachment.ask.map_or(0, |(serial, _)| serial);
                 let serial = now.0.max(last_serial + 1);
                 attachment.ask = Some((serial, ask));
@@ -287,8 +289,8 @@ impl Agent {
     /// Takes the next step for every disk, and makes the report.
     pub(crate) fn tend_disks(&mut self, now: Moment) {
         let mut attachments = std::mem::take(&mut self.disks.attachments);
-        // The end of an epoch frees all its disks, so they need no report after it. Until then they are reported,
-        // which may hand a disk on sooner.
+        // Forget the disks of closed epochs, because the closing frees them. The disks of an epoch that is still
+        // stopping stay in the report, so that the leader can reassign a released disk sooner.
         attachments.retain(|(key, _), _| self.actual.get(*key).is_some());
         for (at, attachment) in &mut attachments {
             self.tend_attachment(now, *at, attachment);
@@ -336,7 +338,7 @@ impl Agent {
         }
     }
 
-    /// Moves the mount one step towards its order. Returns the driver's part in that, if it has one.
+    /// Moves the mount one step towards the leader's order. Returns the step for the driver, if one is needed.
     fn tend_mount(&mut self, now: Moment, at: AttachmentKey, attachment: &mut Attachment) -> Option<DiskStep> {
         let release = attachment.reason_to_release();
         match attachment.step {
@@ -363,7 +365,8 @@ impl Agent {
         }
     }
 
-    /// Whether a mount or a job may begin. Without a lease and orders, the disk may already belong to another node.
+    /// Whether a mount or a job may begin. That needs a lease and a desired set: if either is missing, the disk may
+    /// already belong to another node.
     fn may_use_disks(&self, now: Moment) -> bool {
         self.may_start(now) && self.desired.is_known()
     }
@@ -371,7 +374,8 @@ impl Agent {
     /// Writes the number of a new reservation to the journal.
     fn take_reservation(&mut self, now: Moment, at: AttachmentKey, attachment: &mut Attachment) {
         let Some(order) = attachment.wanted.mount.clone() else { return };
-        // A late order may name a number that was released. The disk may have another holder by now.
+        // Ignore a reservation that the journal already has. It may have been released, and another container may hold
+        // the disk by now.
         let is_new = order.number > attachment.note.number
             || (planted!("number-mounted-twice") && attachment.record <= self.durable);
         if !is_new {
@@ -415,7 +419,7 @@ impl Agent {
 
         let ordered_urgency = release.map(|(urgency, _)| urgency);
         match attachment.step.clone() {
-            // The disk must not be handed on while it may be mounted, so only the end of the epoch can free it now.
+            // The release has timed out, and the disk may still be mounted. Only killing the container frees it.
             Step::Releasing { until, .. } if until <= now => {
                 let reason = format!("it did not release disk {}", attachment.wanted.part.disk);
                 self.kill_unhealthy(now, key, reason.into());
@@ -443,7 +447,8 @@ impl Agent {
         let (key, _) = at;
         let grace = if urgency == Urgency::Gentle { self.actual.get(key)?.stop_grace } else { Span::ZERO };
         attachment.step = Step::Releasing { until: now + grace + UNMOUNT_WITHIN, urgency, fault };
-        // `Begun` makes the next agent finish the release. `LetGo` would hand on a disk that is still mounted.
+        // Write `Begun`, so that a restarted agent finishes the release. With `LetGo`, the leader could reassign a disk
+        // that is still mounted.
         attachment.note.mount =
             if planted!("disk-free-before-unmount") { MountNote::LetGo { fault: None } } else { MountNote::Begun };
         self.write_disk_note(at, attachment);
@@ -464,31 +469,36 @@ impl Agent {
         self.write_disk_note(at, attachment);
     }
 
-    /// Returns the step that begins the ordered job. A job is begun at most once, as a mount is: a late restore would
-    /// replace what a later holder has written.
+    /// Writes a newly ordered job to the journal. Once that record is on disk, returns the driver's step for the job.
+    ///
+    /// Each job begins at most once. A restore that ran again could overwrite the data of a later holder of the disk.
     fn tend_job(&mut self, now: Moment, at: AttachmentKey, attachment: &mut Attachment) -> Option<DiskStep> {
-        let number = attachment.wanted.job.as_ref()?.number;
-        if number > attachment.note.job {
-            attachment.note.job = number;
+        let ordered_job = attachment.wanted.job.as_ref()?.number;
+        let is_new_job = ordered_job > attachment.note.job;
+        if is_new_job {
+            attachment.note.job = ordered_job;
             attachment.note.job_outcome = None;
             self.write_disk_note(at, attachment);
         }
 
-        let is_unfinished = number == attachment.note.job && attachment.note.job_outcome.is_none();
-        if !is_unfinished || attachment.is_job_running {
+        let is_order_outdated = ordered_job < attachment.note.job;
+        let is_finished = attachment.note.job_outcome.is_some();
+        if is_order_outdated || is_finished || attachment.is_job_running {
             return None;
         }
-        // The number must be on disk first, or the next agent would begin the job again.
+        // The job's number must be on disk before the job begins. Otherwise a restarted agent would begin it again.
         let is_number_durable = attachment.record <= self.durable;
         if !is_number_durable || !self.may_use_disks(now) {
             return None;
         }
 
         attachment.is_job_running = true;
-        // An earlier agent may have begun this job, so this one only waits for its end.
-        if number == attachment.earlier_job { Some(DiskStep::EndJob) } else { Some(DiskStep::Job) }
+        // If an earlier agent may have begun the job, the driver must only wait for it to end.
+        let may_have_begun_before = ordered_job == attachment.inherited_job;
+        if may_have_begun_before { Some(DiskStep::EndJob) } else { Some(DiskStep::Job) }
     }
 
+    /// Writes the attachment's note to the journal, and remembers the number of that record.
     fn write_disk_note(&mut self, at: AttachmentKey, attachment: &mut Attachment) {
         let ((container, epoch), disk) = at;
         attachment.record = self.write(Record::Disk { container, epoch, disk, note: attachment.note.clone() });
@@ -500,17 +510,18 @@ impl Agent {
         if now < repeat.due {
             return;
         }
-        repeat.said(now);
+        repeat.mark_sent(now);
         let report = ToLeader::Disks { incarnation: self.journal.incarnation, findings: self.disks.report.clone() };
         self.out.push(Effect::ToLeader(report));
     }
 
+    /// Returns when `tell_disks` has to run next.
     pub(crate) fn next_disk_report(&self) -> Option<Moment> {
         self.disks.next_report.map(|repeat| repeat.due)
     }
 
-    /// Returns the earliest time at which a holder is killed.
-    pub(crate) fn next_release(&self, now: Moment) -> Option<Moment> {
+    /// Returns the next time at which a release times out, so that the container that holds the disk is killed.
+    pub(crate) fn next_release_deadline(&self, now: Moment) -> Option<Moment> {
         let deadlines = self.disks.attachments.values().filter_map(|attachment| match attachment.step {
             Step::Releasing { until, .. } if until > now => Some(until),
             _ => None,

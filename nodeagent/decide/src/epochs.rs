@@ -24,8 +24,8 @@ impl Agent {
             self.kill(now, key, End::Stopped);
             return;
         }
-        // The container first lets go of its shared disks. A later turn goes on with the stop.
-        let still_has_disks = self.releases_first(key);
+        // The container first releases its shared disks. A later turn continues the stop.
+        let still_has_disks = self.begin_releasing_disks(key);
         if still_has_disks {
             return;
         }
@@ -33,16 +33,16 @@ impl Agent {
         let Work { policy, stop_grace, .. } = *work;
         let was_started = matches!(work.phase, Phase::Starting | Phase::Running);
 
-        // A `keep` container can outlive agent and incarnation, and the next ones would adopt it half stopped. So its
-        // stop waits until the intent is on disk: see `stop_halting_epochs`.
+        // A `keep` container outlives its agent and its incarnation, so a later agent could adopt it half stopped. To
+        // prevent that, the stop waits until the intent to stop is on disk: see `stop_halting_epochs`.
         if was_started && policy == OnQuorumLoss::Keep {
             let intent = self.write_intent_to_stop(key);
             self.actual.set_phase(key, Phase::Halting { intent });
             return;
         }
 
-        // If the leader has not ordered this stop, only the journal can make the next agent finish it. The stop does
-        // not wait for that record, because a full disk must not delay it.
+        // If the leader has not ordered this stop, a restarted agent can learn of it only from the journal. The stop
+        // does not wait for that record, because a full disk must not delay it.
         let is_wanted = self.desired.item_of_epoch(key).is_some_and(|item| item.wanted.is_begun());
         if was_started && (self.leaving || is_wanted) {
             self.write_intent_to_stop(key);
@@ -70,7 +70,7 @@ impl Agent {
     /// Kills every epoch that `is_selected` accepts, unless the driver is stopping it already. This does not wait for
     /// the journal, because the containers of an ending incarnation must die even if the disk hangs.
     pub(crate) fn kill_where(&mut self, now: Moment, is_selected: impl Fn(Key, &Work) -> bool) {
-        for key in self.actual.keys_where(|key, work| work.is_untouched() && is_selected(key, work)) {
+        for key in self.actual.keys_where(|key, work| work.has_no_stop_order() && is_selected(key, work)) {
             self.kill(now, key, End::Stopped);
         }
     }
@@ -126,7 +126,8 @@ impl Agent {
     /// Writes that an epoch never starts again. Nothing of it may be left. `finish_closings` reports it later.
     pub(crate) fn close(&mut self, key: Key, end: End) {
         let (container, epoch) = key;
-        // Older agents must be able to read this journal, so it gets only ends that they know. The report keeps `end`.
+        // Older agents must be able to read this journal, so it stores only the kinds of `End` that they know. The
+        // report to the leader still has the full `end`.
         let stored_end = match end {
             End::Exited(exit) => End::Exited(exit.plain()),
             _ => end.without_memory(),
@@ -135,8 +136,8 @@ impl Agent {
         self.actual.set_phase(key, Phase::Closing { end, record });
     }
 
-    /// Reports and forgets the epochs whose closing has reached the disk. After an earlier report, a crash could lose
-    /// the record, and a late order could start the epoch beside its successor.
+    /// Reports and forgets the epochs whose closing has reached the disk. The report must not go out sooner: a crash
+    /// could then lose the record, and a late order could start the epoch beside its successor.
     pub(crate) fn finish_closings(&mut self, now: Moment) {
         let closed = self.actual.keys_where(|_, work| match work.phase {
             Phase::Closing { record, .. } => record <= self.durable,
@@ -209,14 +210,14 @@ impl Agent {
             Happened::Exited { exit } => End::Exited(exit),
             Happened::JobOver { end } => end,
             Happened::EndedWithGuard => end_without_guard(policy, Exit::Signal(9)),
-            // Only this event says that nothing is left.
+            // `Stopped` is the only event that says that nothing is left, so the epoch can be closed at once.
             Happened::Stopped => {
                 self.close(key, End::Exited(Exit::Unknown));
                 return;
             }
             _ => return,
         };
-        // Its volume may still be mounted. If the epoch were closed now, the next node would mount that a second time.
+        // Stop the epoch before closing it. Its volume may still be mounted, and the next node would mount it too.
         self.stop(now, key, end, Span::ZERO);
     }
 
@@ -267,14 +268,14 @@ impl Agent {
     }
 
     pub(crate) fn report_observed(&mut self, now: Moment, key: Key, policy: OnQuorumLoss, observed: Observed) {
-        self.reports.say(now, key, policy, Reported::Observed(observed));
+        self.reports.report_state(now, key, policy, Reported::Observed(observed));
     }
 }
 
 /// Returns the end to report for a container whose guard is gone too.
 pub(crate) fn end_without_guard(policy: OnQuorumLoss, exit: Exit) -> End {
     match policy {
-        // The kernel kills these with the guard, so their restart budget is not charged.
+        // The kernel kills these containers when the guard dies. That is not their fault, so it is no failure.
         OnQuorumLoss::Stop | OnQuorumLoss::Pause => End::Stopped,
         OnQuorumLoss::Keep => End::Exited(exit),
     }

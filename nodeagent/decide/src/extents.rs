@@ -21,13 +21,13 @@ pub fn joined(extents: impl IntoIterator<Item = Extent>, gap: u64) -> Vec<Extent
 pub fn at_most(extents: impl IntoIterator<Item = Extent>, count: usize) -> Vec<Extent> {
     let all = joined(extents, 0);
 
-    // A cut at an index keeps the gap before that extent open. The `count - 1` widest gaps get one.
+    // A cut at index `i` separates extent `i` from the one before it. Cut at the `count - 1` widest gaps.
     let gap_before = |index: usize| all[index].start - all[index - 1].end;
     let mut cuts: Vec<usize> = (1..all.len()).collect();
     cuts.sort_by_key(|index| std::cmp::Reverse(gap_before(*index)));
     cuts.truncate(count - 1);
 
-    // With a cut at each end too, the extents between two neighbouring cuts become one.
+    // Add a cut at each end, then merge the extents between each two neighbouring cuts.
     cuts.extend([0, all.len()]);
     cuts.sort_unstable();
     cuts.dedup();

@@ -1,7 +1,7 @@
-//! The owner fence: shuts the earlier holders of an image out before the next one mounts it.
-//! An NFS server checks the permission of each write, for the user who opened the file. So each epoch gives the image to
-//! a user of its own and opens it as that user, and the server refuses what earlier holders still send *(d1)*.
-//! The driver carries out the steps, and has written the epoch's claim before.
+//! The owner fence: shuts the earlier holders of an image out before the next holder mounts it. An NFS server checks
+//! the permission of each write, for the user who opened the file. So each epoch makes a user of its own the owner of
+//! the image, and opens the image as that user. The server then refuses the writes that earlier holders still send
+//! *(d1)*. The driver first writes the epoch's claim, and then carries out these steps.
 
 use cluster::Epoch;
 use planted::planted;
@@ -33,22 +33,24 @@ pub trait Image {
     /// Returns when nobody has written to the image for a while, or at once if it was unmounted cleanly.
     fn await_quiescence(&self) -> Result<(), Self::Error>;
     fn open_as(&self, user: u32) -> Result<Self::Disk, Self::Error>;
-    /// Keeps the disk from punching holes into the image, which a server allows to root whoever opened the file.
+    /// Keeps the disk from punching holes into the image. A server lets root punch holes, no matter which user opened
+    /// the file.
     fn forbid_discards(&self, disk: &Self::Disk) -> Result<(), Self::Error>;
 }
 
-/// Returns the user who owns an image while `epoch` holds it behind the fence.
+/// Returns the user who owns an image while `epoch` holds it, on a storage where the fence works.
 pub fn owner_of(epoch: Epoch) -> u32 {
     FIRST_OWNER + (epoch.0 % OWNERS) as u32
 }
 
-/// Whether a holder behind the fence has set this owner.
+/// Whether `owner` is one of the users that [`owner_of`] returns, so that its holder can be shut out.
 pub fn is_fenced(owner: u32) -> bool {
     // A user below `FIRST_OWNER` wraps around to a number far above `OWNERS`.
     u64::from(owner.wrapping_sub(FIRST_OWNER)) < OWNERS
 }
 
-/// Takes the image for `epoch`. From then on the storage refuses every earlier holder that was behind the fence.
+/// Takes the image for `epoch`. From then on the storage refuses the writes of every earlier holder for which the fence
+/// worked.
 pub fn take<I: Image>(image: &I, epoch: Epoch, fence: Fence) -> Result<I::Disk, I::Error> {
     let previous_owner = image.owner()?;
     let new_owner = match fence {
@@ -60,28 +62,28 @@ pub fn take<I: Image>(image: &I, epoch: Epoch, fence: Fence) -> Result<I::Disk, 
     // The change of owner makes the server refuse the late writes of earlier holders *(d1)*.
     let changes_owner = match fence {
         Fence::Works => true,
-        // A holder that cannot be fenced itself must still shut out a previous one that can.
+        // The fence does not work for this node. If it worked for the previous holder, still shut that holder out.
         Fence::Missing => is_fenced(previous_owner) && !planted!("unfenced-holder-shuts-nobody-out"),
     };
     if changes_owner {
         image.set_owner(new_owner)?;
     }
 
-    // If this node was slow, it has just taken the image from a later epoch. That one starts again, and loses nothing
-    // as long as this one writes nothing *(d2)*.
+    // If this node was slow, it may just have taken the image from a later epoch. So check the claim again before any
+    // write. The later epoch then has to restart, but it loses no data *(d2)*.
     if !planted!("claim-not-read-again") {
         image.check_claim(epoch)?;
     }
 
-    // Unless the image belonged to the user of the last epoch, some holder may have written as root. The server does
-    // not refuse such writes, so they must have ceased before this epoch mounts the image *(d3)*.
+    // If the owner was not the previous epoch's user, an earlier holder may be writing as root. The server does not
+    // refuse root's writes, so wait until they have ceased *(d3)*.
     let last_epoch = Epoch(epoch.0.saturating_sub(1));
     let last_was_fenced = previous_owner == owner_of(last_epoch);
     if !last_was_fenced && !planted!("stillness-never-awaited") {
         image.await_quiescence()?;
     }
 
-    // The next epoch can shut this one out only if it writes as the owner, and punches no holes *(d1)*.
+    // This epoch must write as the owner and punch no holes. Otherwise the next epoch could not shut it out *(d1)*.
     let user = if planted!("image-opened-as-root") { ROOT } else { new_owner };
     let disk = image.open_as(user)?;
     if fence == Fence::Works && !planted!("discards-pass-the-fence") {

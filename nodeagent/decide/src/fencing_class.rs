@@ -39,13 +39,14 @@ impl Agent {
         self.config.facts = facts;
     }
 
-    /// Sends the class if that is due. An ending incarnation does it too, because an end that takes too long lowers the class.
+    /// Sends the fencing class if the message is due. An ending incarnation sends it too, because the node's class
+    /// drops when its containers take too long to die.
     pub(crate) fn tell_class(&mut self, now: Moment) {
         let Some(schedule) = &mut self.class.schedule else { return };
         if now < schedule.due {
             return;
         }
-        schedule.said(now);
+        schedule.mark_sent(now);
         self.out.push(Effect::ToLeader(ToLeader::ClassChanged {
             incarnation: self.journal.incarnation,
             class: self.config.facts.class,

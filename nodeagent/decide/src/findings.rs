@@ -1,6 +1,6 @@
-//! Reports to the leader what the node finds about itself and about what it was told to watch. A new report goes out at once
-//! after a pause, but never sooner than [`PACE`] after another. Every new session gets it in full, and it is repeated, because
-//! any message may be lost. The driver makes the findings.
+//! Reports to the leader what the driver finds about the node and about the things that it was told to watch. A changed
+//! report goes out at once, but no sooner than [`PACE`] after the previous sending. Every new session gets the full
+//! report. The report is also repeated, because any message may be lost.
 
 use std::sync::Arc;
 
@@ -24,8 +24,8 @@ pub(crate) struct Findings {
     report: Option<Arc<NodeReport>>,
     /// When the report is sent next.
     next_report: Option<Repeat>,
-    /// Until then only a report that was already sent is repeated.
-    no_news_before: Moment,
+    /// The earliest time at which a changed report may be sent.
+    next_change_allowed_at: Moment,
 }
 
 impl Findings {
@@ -44,7 +44,7 @@ impl Findings {
             return;
         }
         self.report = Some(report);
-        self.next_report = Some(Repeat::at_once(now.max(self.no_news_before)));
+        self.next_report = Some(Repeat::at_once(now.max(self.next_change_allowed_at)));
     }
 
     /// Whether `finding` has a request, a result, or something that the log does not show yet.
@@ -75,8 +75,8 @@ impl Agent {
         self.findings.replace_report(now, report);
     }
 
-    /// Orders what an accepted desired set wants watched, if that has changed.
-    pub(crate) fn look_after(&mut self, watch: &Arc<Watch>) {
+    /// Passes the `watch` of an accepted desired set to the driver, if it has changed.
+    pub(crate) fn order_watch(&mut self, watch: &Arc<Watch>) {
         self.outages.takeovers_fence = watch.takeovers_fence;
         if self.findings.watch.as_ref() != Some(watch) {
             self.findings.watch = Some(watch.clone());
@@ -85,14 +85,14 @@ impl Agent {
     }
 
     /// Sends the node's report about itself, if it is due.
-    pub(crate) fn tell_account(&mut self, now: Moment) {
+    pub(crate) fn tell_node_report(&mut self, now: Moment) {
         let Some(report) = &self.findings.report else { return };
         let Some(repeat) = &mut self.findings.next_report else { return };
         if now < repeat.due {
             return;
         }
-        repeat.said(now);
-        self.findings.no_news_before = now + PACE;
+        repeat.mark_sent(now);
+        self.findings.next_change_allowed_at = now + PACE;
         let message = ToLeader::Finds { incarnation: self.journal.incarnation, report: report.clone() };
         self.out.push(Effect::ToLeader(message));
     }
@@ -107,7 +107,7 @@ impl Agent {
         }
     }
 
-    pub(crate) fn next_account(&self) -> Option<Moment> {
+    pub(crate) fn next_node_report(&self) -> Option<Moment> {
         self.findings.next_report.map(|repeat| repeat.due)
     }
 }

@@ -5,11 +5,11 @@ use std::collections::VecDeque;
 use cluster::query::volumes::space::floor;
 use cluster::{Moment, Span};
 
-/// Room that each volume may take of the floor, so that its container starts and its small writes go on. The smaller
-/// figure counts when the floor is nearly used up.
+/// The *floor* is the room that is to stay free on a disk. Each volume may use this much of it, so that its container
+/// can start and make small writes. `LAST_GRACE_BYTES` applies when the floor is nearly used up.
 const GRACE_BYTES: u64 = 8 << 20;
 const LAST_GRACE_BYTES: u64 = 256 << 10;
-/// Age of the peer's free room when it arrives: a check, a report and an entry of the log.
+/// Age of the peer's figure for its free room when it arrives here, after a check, a report and an entry of the log.
 const REPORT_AGE: Span = Span::seconds(8);
 /// Requests that have taken this long on average count as a stall.
 const SLOW_MS: u64 = 1_000;
@@ -30,7 +30,7 @@ pub struct Disks {
 pub struct Allowance {
     /// The bytes that the file system may have in use.
     ceiling: Option<u64>,
-    /// Its bytes in use at the looks within [`REPORT_AGE`].
+    /// The bytes that the file system had in use at each call of `look` within the last [`REPORT_AGE`], oldest first.
     history: VecDeque<(Moment, u64)>,
 }
 
@@ -57,7 +57,8 @@ impl Allowance {
 
     /// Returns the room above the floor that the disks of both copies still have.
     fn spare_bytes(&self, used: u64, disks: &Disks, floor: u64) -> u64 {
-        // Cached pages and preallocated files take their room on the disks later, when nothing can refuse it.
+        // Count cached pages and preallocated files as taken. They reach the disks later, when the write can no longer
+        // be refused.
         let unwritten = used.saturating_sub(disks.allocated.unwrap_or(used));
         let own_spare = disks.bytes_free.saturating_sub(floor + unwritten);
         let Some(reported_peer_spare) = disks.peer_spare else { return own_spare };
@@ -74,17 +75,17 @@ impl Allowance {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Requests {
     pub completed: u64,
-    /// The time that those have taken together.
+    /// The total time that the completed requests have taken.
     pub waited_ms: u64,
     pub in_flight: u64,
-    /// The time in which any was in flight.
+    /// The time during which at least one request was in flight.
     pub busy_ms: u64,
     /// The sectors that were written or discarded.
     pub changed: u64,
 }
 
 impl Requests {
-    /// Whether a request has hung for the time `span` since `before`.
+    /// Whether a request has hung ever since the counters `before` were read, which was `span` ago.
     pub fn hangs(&self, before: &Requests, span: Span) -> bool {
         let had_requests_at_both_looks = before.in_flight > 0 && self.in_flight > 0;
         if !had_requests_at_both_looks {
@@ -94,8 +95,8 @@ impl Requests {
             return true;
         }
 
-        // On Ceph other requests may complete while one hangs. Their times then do not add up to the time in which the
-        // device was busy.
+        // On Ceph other requests may complete while one hangs. The device is then busy all the time, although the
+        // completed requests account for little of that time.
         let span_ms = span.as_millis();
         let was_always_busy = self.busy_ms.saturating_sub(before.busy_ms) >= span_ms * 9 / 10;
         let were_others_quick = self.waited_since(before) < span_ms / 2;

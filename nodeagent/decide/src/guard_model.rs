@@ -80,13 +80,14 @@ pub enum GuardEffect {
 }
 
 /// K until the agent has set one.
-const KILL_AT_FIRST: Span = Span::millis(300);
-/// Time that killing gets after a pause of the machine longer than K: everything may die a moment later.
-const A_KILL_TAKES: Span = Span::millis(100);
+const DEFAULT_KILL_TIME: Span = Span::millis(300);
+/// Minimum time that the guard spends on killing before it reports `Overdue`. This matters when the machine was paused
+/// for longer than K, because the processes may die a moment after it continues.
+const KILLING_TIME_MIN: Span = Span::millis(100);
 /// Interval of sweeps, well below every K.
 const SWEEP: Span = Span::millis(20);
-/// Interval of sweeps after the end, which kill what appears late in the group of a latched incarnation *(5)*.
-const SWEEP_ON: Span = Span::millis(200);
+/// Interval of sweeps once the incarnation's group is empty. They kill processes that appear there late *(5)*.
+const SWEEP_WHEN_EMPTY: Span = Span::millis(200);
 
 /// Time after which frozen containers are killed. Far below the real default, so that simulations reach it.
 const FROZEN_MAX: Span = Span::seconds(40);
@@ -97,7 +98,8 @@ impl Guardian {
         Guardian::restarted(GuardReport::default(), Moment(0))
     }
 
-    /// Returns a guard that takes over the slot of an earlier one. Without a valid deadline it kills first.
+    /// Returns a guard that takes over the slot of an earlier guard. If the slot's incarnation has no valid deadline,
+    /// the new guard latches it at once.
     pub fn restarted(slot: GuardReport, now: Moment) -> Guardian {
         let slot = GuardReport { alive: true, can_pause: true, pause: PauseState::Nothing, ..slot };
         let mut guardian = Guardian {
@@ -117,7 +119,7 @@ impl Guardian {
         guardian
     }
 
-    /// Returns the slot after the agent has written to it without a guard. The next guard will find that.
+    /// Returns the slot as it is after the agent has written to it while no guard runs.
     pub fn unwatched(slot: GuardReport, now: Moment, written: GuardInput) -> GuardReport {
         // The slot has the same rules with and without a guard, so a temporary one applies the write.
         let mut temporary = Guardian::restarted(slot, now);
@@ -226,7 +228,7 @@ impl Guardian {
         incarnation == self.slot.incarnation && !self.slot.latched
     }
 
-    /// Takes a deadline. An earlier one never shortens a lease.
+    /// Takes a deadline. Ignores one that is earlier than the deadline in the slot.
     fn take_deadline(&mut self, now: Moment, incarnation: Incarnation, deadline: Option<Moment>) {
         self.open(incarnation);
         if self.is_unlatched(incarnation) {
@@ -285,7 +287,7 @@ impl Guardian {
 
     /// Kills what is left of the latched incarnation, at the interval of sweeps.
     fn sweep_if_due(&mut self, now: Moment, effects: &mut Vec<GuardEffect>) {
-        // A gap of more than one interval was a pause of the machine, in which nothing could be killed.
+        // Count at most one interval. A longer gap means that the machine was paused and could kill nothing.
         self.killing_for = self.killing_for + now.since(self.looked_at).min(SWEEP);
         self.looked_at = now;
         if now < self.next_sweep {
@@ -293,7 +295,7 @@ impl Guardian {
         }
 
         // Sweeps go on after the end, because a process may appear late in the incarnation's group.
-        let interval = if self.is_emptied { SWEEP_ON } else { SWEEP };
+        let interval = if self.is_emptied { SWEEP_WHEN_EMPTY } else { SWEEP };
         self.next_sweep = now + interval;
         if planted!("guard-sweeps-once") {
             self.next_sweep = now + Span::seconds(3_600);
@@ -309,10 +311,10 @@ impl Guardian {
     /// Reports once that something of the latched incarnation has outlived the time limit for killing.
     fn report_if_overdue(&mut self, now: Moment, effects: &mut Vec<GuardEffect>) {
         // Without an order from the agent the configured K counts.
-        let kill_limit = if self.slot.kill == Span::ZERO { KILL_AT_FIRST } else { self.slot.kill };
+        let kill_limit = if self.slot.kill == Span::ZERO { DEFAULT_KILL_TIME } else { self.slot.kill };
         let has_limit_passed = self.lease_ended_at + kill_limit <= now;
         // After a long pause of the machine the limit has passed at the first look, which alone is no reason to reboot.
-        let had_time_to_kill = self.killing_for >= A_KILL_TAKES;
+        let had_time_to_kill = self.killing_for >= KILLING_TIME_MIN;
         let is_overdue = !self.is_emptied && has_limit_passed && had_time_to_kill;
         if is_overdue && !self.has_reported_overdue {
             self.has_reported_overdue = true;
@@ -338,14 +340,16 @@ pub struct Watched {
     pub noted: bool,
     /// The guard has recorded the end.
     pub ended: bool,
-    /// The slot has no later incarnation. Nothing of earlier ones runs, and their records may wait.
+    /// This is the newest incarnation in the slot. Earlier ones have no processes left, so recording their end is not
+    /// urgent.
     pub newest: bool,
 }
 
 impl Watched {
-    /// Whether the agent must end the guard, which makes the kernel kill what the guard watches. `silent_for` is the time
-    /// since the guard's last sign of life, or `None` if a successor could not see that something is left and would
-    /// report the end.
+    /// Whether the agent must kill the guard. The kernel then kills the guarded containers too.
+    ///
+    /// `silent_for` is the time since the guard's last sign of life. The caller passes `None` if a new guard could not
+    /// see surviving processes, because that guard would wrongly report the incarnation as ended.
     pub fn is_left_undone(&self, now: Moment, silent_for: Option<Span>) -> bool {
         let Some(deadline) = self.deadline else { return false };
         // The guard did not act when the deadline passed, so the containers would run on without a lease.
@@ -353,8 +357,7 @@ impl Watched {
             return true;
         }
 
-        // The guard has begun to kill, but has been silent for too long to finish. Only a successor will, and it can
-        // have the machine reset.
+        // The guard has begun to kill, but is stuck. Only a new guard can finish the killing or reset the machine.
         let has_kill_limit_passed = deadline + self.kill < now;
         let may_have_survivors = self.newest && !self.ended;
         let is_stuck = silent_for.is_some_and(|silent_for| silent_for >= STUCK_AFTER);

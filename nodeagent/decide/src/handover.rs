@@ -21,13 +21,13 @@ pub(crate) struct Preparations {
 }
 
 impl Agent {
-    /// Orders the preparation that `item` asks for, unless that was done.
+    /// Orders the preparation that `item` asks for, unless it is already ordered.
     pub(crate) fn prepare(&mut self, now: Moment, item: &DesiredItem) {
         let key = (item.container, item.epoch);
         let Some(spec) = self.desired.spec(item.spec).cloned() else { return };
 
-        // The preparation for an earlier attempt may hold memory from before the container ran on at its source.
-        // Resuming that would undo what the container has done since.
+        // The preparation for an earlier attempt may hold outdated memory, because the container has run on at its
+        // source. Resuming from that memory would undo what the container has done since.
         let is_for_other_attempt = self.preparations.ordered.get(&key).is_some_and(|live| *live != spec.live);
         if is_for_other_attempt && !planted!("memory-of-a-failed-attempt-used") {
             self.undo_preparation(key);
@@ -53,7 +53,7 @@ impl Agent {
         };
         let (container, _) = key;
         let policy = self.desired.item(container).map(|item| item.on_quorum_loss).unwrap_or_default();
-        self.reports.say(now, key, policy, report);
+        self.reports.report_state(now, key, policy, report);
     }
 
     /// Drops the preparations that the desired set no longer asks for.

@@ -15,26 +15,28 @@ use crate::incarnation::AgentPhase;
 use crate::interface::Effect;
 use crate::journal::Record;
 
-/// Time after the end of a probe at which its answer counts as lost. The probe is repeated then. That the node could not ask is
-/// not a failure of the container.
+/// Time after a probe's timeout at which its answer counts as lost. The probe is then repeated. A lost answer does not
+/// count as a failure of the container.
 const ANSWER_WITHIN: Span = Span::seconds(15);
-/// Time for which a container must pass all probes before it is reported as ready again, so that a flapping one is not.
+/// Time for which a container must pass all probes before it is reported as ready again. This keeps a flapping
+/// container from being reported as ready.
 const READY_AGAIN_AFTER: Span = Span::seconds(60);
-/// Shortest and longest interval of probes that have not passed yet, while failures do not count. Members of a group
-/// keep the shortest, because others wait to start. For other containers it is a quarter of their age.
+/// Shortest and longest interval of probes while a container is in its grace and not ready yet. Members of a group
+/// always use the shortest, because other members wait for them. Other containers use a quarter of their age.
 const AWAITED_EVERY: Span = Span::millis(500);
 const AWAITED_EVERY_MAX: Span = Span::seconds(5);
 
 #[derive(Debug, Default)]
 pub struct HealthProbes {
     watched: BTreeMap<Key, Watched>,
-    /// Containers that live on while the node has no lease or no orders. They are not probed, and keep their state.
+    /// Containers that keep running while the node has no lease or no desired set. They are not probed, and keep their
+    /// state.
     resting: BTreeMap<Key, Watched>,
     /// Containers that an earlier agent has started, until they are watched.
     pub adopted: BTreeSet<Key>,
     /// The number of the last probe.
     last_probe: u64,
-    /// The leader takes reports that a container is ready, as the newest `Watch` says.
+    /// The leader accepts reports that a container is ready, as the newest `Watch` says.
     pub reports_ready: bool,
 }
 
@@ -45,11 +47,12 @@ struct Watched {
     /// The state of each probe in `health`, in the same order.
     probes: Vec<ProbeState>,
     history: History,
-    /// Others wait for it to be ready: the rest of its group, or the verification of a backup.
+    /// The container is in a group or verifies a backup. In both cases something waits for it to be ready.
     is_member: bool,
-    /// The leader takes reports that it is ready.
+    /// The leader accepts reports that the container is ready.
     reports_ready: bool,
-    /// It has yet to be reported as ready, since its start, a recheck, or a failure during its grace.
+    /// The leader waits for the report that the container is ready. Set when its probes begin or change, and by a
+    /// failure during its grace.
     is_awaited: bool,
 }
 
@@ -62,7 +65,7 @@ struct History {
     is_reported_unready: bool,
     /// This agent has seen a probe fail.
     has_failed: bool,
-    /// The cluster may take it for ready, so a failure is reported during its grace too.
+    /// The cluster may consider the container ready, so a failure is reported even during its grace.
     was_ready: bool,
 }
 
@@ -135,7 +138,8 @@ impl Watched {
         self.probes[index].passing_since.get_or_insert(now);
         let Some(ready_since) = self.ready_since() else { return Verdict::Nothing };
 
-        // An awaited container is reported at once. Any other must stay well for a while, because it may be flapping.
+        // If the leader waits for the container, report it at once. After a reported failure, the container must first
+        // pass its probes for a while, because it may be flapping.
         let has_recovered = self.history.is_reported_unready && now.since(ready_since) >= READY_AGAIN_AFTER;
         if !self.is_awaited && !has_recovered {
             return Verdict::Nothing;
@@ -153,7 +157,8 @@ impl Watched {
         let state = &mut self.probes[index];
         state.passing_since = None;
 
-        // Probes before the end of the first interval only look for readiness, so a short grace costs no restart.
+        // Outside a group, the grace lasts at least one interval. Probes in that time only look for readiness, and
+        // their failures must not cause a restart.
         let grace = if self.is_member { self.health.grace } else { self.health.grace.max(probe.every) };
         let age = now.since(self.history.running_since);
         let is_in_grace = age < grace;
@@ -186,8 +191,8 @@ impl Watched {
 
     /// Returns for how long all probes have passed, for the report of a failure.
     fn ready_for(&self, now: Moment) -> Span {
-        // The leader renews the restart budgets of a container that was ready for long. It was told of every failure
-        // before this agent began, so an agent that has seen none sets no limit.
+        // The leader renews the restart budgets of a container that was ready for long. If this agent has seen no
+        // failure, it returns the maximum, because the leader already knows of any failure under an earlier agent.
         if !self.history.has_failed {
             return Span(u64::MAX);
         }
@@ -287,7 +292,7 @@ impl Agent {
     fn report_health(&mut self, now: Moment, key: Key, report: Reported) {
         let Some(work) = self.actual.get(key) else { return };
         if work.phase == Phase::Running {
-            self.reports.say(now, key, work.policy, report);
+            self.reports.report_state(now, key, work.policy, report);
         }
     }
 
@@ -317,7 +322,7 @@ impl Agent {
         }
     }
 
-    /// Watches each container that is to run, runs, and has probes. Takes its state out of `known`, if it is there.
+    /// Watches each running container that has probes and is still wanted. Moves its earlier state out of `known`.
     fn watch_running_containers(&mut self, now: Moment, known: &mut BTreeMap<Key, Watched>) {
         for item in self.desired.items().filter(|item| item.wanted == Wanted::Run) {
             let key = (item.container, item.epoch);
@@ -326,7 +331,7 @@ impl Agent {
             if !self.actual.is_running(key) {
                 continue;
             }
-            // The verification of a backup waits for its copy as a group does for its members.
+            // A container that verifies a backup is treated as a member of a group, because it is waited for too.
             let is_member = wanted.spec.group.is_some() || wanted.spec.backup.is_drill;
             let reports_ready = is_member || self.health.reports_ready;
 
@@ -360,7 +365,7 @@ impl Agent {
 
         let (container, epoch) = key;
         self.say_about((container, epoch), format!("is unhealthy: {reason}"));
-        // Another incarnation may adopt this epoch. The note makes the next agent end it.
+        // A `keep` container can outlive the incarnation. The record makes the next agent stop it and not adopt it.
         if policy == OnQuorumLoss::Keep {
             self.write(Record::Stopping { container, epoch });
         }

@@ -12,8 +12,8 @@ use crate::agent::Agent;
 use crate::incarnation::EndScope;
 use crate::interface::{Audience, Effect};
 
-/// Time to the next heartbeat after a refusal: short beside the heartbeat interval, and long enough for the commit of the entry
-/// that the voter lacks.
+/// Time to the next heartbeat after a refusal. It is much shorter than the heartbeat interval, but long enough for a
+/// lagging voter to commit the entry that it lacks.
 const RETRY: Span = Span::millis(50);
 
 #[derive(Clone, Debug, Default)]
@@ -40,7 +40,7 @@ impl Agent {
             return;
         }
         if self.heartbeats.next_round <= now {
-            self.heartbeats.next_round = now + self.terms.named.heartbeat;
+            self.heartbeats.next_round = now + self.terms.announced.heartbeat;
             self.heartbeats.retries.clear();
             self.send_heartbeat(now, Audience::Voters);
             return;
@@ -64,7 +64,7 @@ impl Agent {
             node: self.config.node,
             incarnation: self.journal.incarnation,
             boot: self.config.boot,
-            terms: self.terms.named,
+            terms: self.terms.announced,
             sequence: self.heartbeats.sequence,
             sent_at: now,
         };
@@ -77,19 +77,20 @@ impl Agent {
         if !self.may_send_heartbeats() {
             return;
         }
-        // A voter grants a lease only to the incarnation, and under the terms, that the heartbeat named. Counting a late
-        // answer to another heartbeat would give this node a lease that no voter waits for.
+        // An answer grants a lease only for the incarnation and the terms in the heartbeat that it echoes. If a late
+        // answer for other ones counted, this node would hold a lease that no voter waits for.
         let is_current = echo.generation == self.journal.generation
             && echo.node == self.config.node
             && echo.incarnation == self.journal.incarnation
             && echo.boot == self.config.boot
-            && echo.terms == self.terms.named;
+            && echo.terms == self.terms.announced;
         if !is_current {
             return;
         }
 
         match answer {
-            // A refusal ends nothing: the voter may lag behind, or hold a `Fencing` that never takes effect *(b11)*.
+            // A refusal does not end the incarnation. The voter may lag behind, or its log may hold a `Fencing` entry
+            // that never takes effect *(b11)*.
             Answer::Refused(_) => {
                 if planted!("refusal-ends") {
                     self.end_incarnation("a voter refused it", EndScope::StopContainers);

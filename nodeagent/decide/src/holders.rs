@@ -1,12 +1,15 @@
-//! Takes an image of Ceph from its earlier holders, by a register beside it. A key is a turn, or a turn with the address of a
-//! client that may write under it.
-//! Rule: whoever mounts has seen no later turn after it added its address. So every later holder finds that address, and
-//! blocklists it before it maps. A new client begins with the newest map of the OSDs, and an OSD catches up with a client's
-//! map before it serves that client. So no old write lands on an object that the new holder has touched.
+//! Takes a Ceph image from its earlier holders, using a register of keys that is stored beside the image. Holders are
+//! ordered by *turns*: epoch e has turn 2e, and a *loan* (to a reader of a stopped container) has turn 2e + 1. A key is
+//! either `TURN`, or `TURN@ADDRESS` with the address of a client that may write under that turn.
+//!
+//! A holder mounts only if it sees no later turn after it has added its address. So every later holder finds that
+//! address, and blocklists it before mapping the image. A new client begins with the newest OSD map, and an OSD catches
+//! up with a client's map before it serves that client. So no old write lands on an object that the new holder has
+//! touched.
 
 use std::collections::BTreeSet;
 
-/// The key which says that the image was made. A missing image is then never replaced by an empty one.
+/// The key that records that the image was created. Once it exists, a missing image is never replaced by an empty one.
 const IMAGE_CREATED: &str = "made";
 
 /// The register and the image of one volume.
@@ -16,12 +19,12 @@ pub trait Register {
 
     fn add(&self, key: &str) -> Result<(), Self::Error>;
     fn keys(&self) -> Result<Vec<String>, Self::Error>;
-    /// Removes these keys, now or later or never.
+    /// Removes these keys. The removal may be delayed, or may not happen at all.
     fn forget(&self, keys: Vec<String>);
     fn blocklist(&self, address: &str) -> Result<(), Self::Error>;
     /// Makes the image, unless it exists.
     fn create(&self) -> Result<(), Self::Error>;
-    /// Returns the device of a new client, and the address of that.
+    /// Maps the image with a new client. Returns the device and the client's address.
     fn map(&self) -> Result<(Self::Device, String), Self::Error>;
     fn unmap(&self, device: &Self::Device);
 }
@@ -31,7 +34,7 @@ pub fn key_of(turn: u64, address: &str) -> String {
     format!("{turn}@{address}")
 }
 
-/// One key of the register, parsed. A holder adds one without an address before it maps, and one with it afterwards.
+/// One key of the register, parsed. A holder adds `TURN` before it maps the image, and `TURN@ADDRESS` afterwards.
 struct Entry<'a> {
     turn: u64,
     address: Option<&'a str>,
@@ -45,8 +48,8 @@ fn entries(keys: &[String]) -> impl Iterator<Item = Entry<'_>> {
     })
 }
 
-/// Shuts out all earlier holders and maps the image. Returns the device, or `None` if another holder has come in
-/// between. Two loans may have the same turn, and then the later one counts.
+/// Shuts out all earlier holders and maps the image. Returns the device, or `None` if a later holder has come. If two
+/// loans have the same turn, the loan that comes last gets the image.
 pub fn take<R: Register>(register: &R, turn: u64) -> Result<Option<R::Device>, R::Error> {
     // The turn is added before the keys are listed. So of two holders that come at once, at least one sees the other.
     let turn_key = turn.to_string();
@@ -81,7 +84,7 @@ pub fn take<R: Register>(register: &R, turn: u64) -> Result<Option<R::Device>, R
         return Ok(None);
     }
 
-    // The earlier holders are blocklisted, so no later one needs their keys.
+    // The earlier holders are blocklisted now, so no later holder needs their keys.
     let obsolete = keys_before.into_iter().filter(|key| key != IMAGE_CREATED && *key != turn_key);
     register.forget(obsolete.collect());
     Ok(Some(device))
@@ -104,10 +107,10 @@ fn has_rival_come(keys: &[String], turn: u64, own_address: &str, blocklisted: &B
     false
 }
 
-/// Lets the client at `address`, which has the image under `old_turn`, go on under `turn`. Returns false if another
-/// holder may have come since.
+/// Lets the client at `address` keep its mapping when its turn changes from `old_turn` to `turn`. Returns false if
+/// another holder may have taken the image in between.
 pub fn pass_on<R: Register>(register: &R, address: &str, old_turn: u64, turn: u64) -> Result<bool, R::Error> {
-    // Another loan with the same turn may have come and gone without a trace.
+    // A loan's mapping is never kept: another loan with the same turn may have used the image and left no key.
     let was_loan = old_turn % 2 == 1;
     if was_loan {
         return Ok(false);
@@ -116,7 +119,7 @@ pub fn pass_on<R: Register>(register: &R, address: &str, old_turn: u64, turn: u6
     register.add(&turn.to_string())?;
     let keys = register.keys()?;
 
-    // A later holder removes the old key after it has blocklisted this client.
+    // If the old key is gone, a later holder has blocklisted this client and removed the key.
     let old_key = key_of(old_turn, address);
     if !keys.contains(&old_key) {
         return Ok(false);

@@ -1,6 +1,7 @@
-//! Tracks which incarnation the node is, and whether that may go on. An incarnation is latched before its end is
-//! reported *(4, b9)*. The leader's applied state, the node's own lease and its guard can end it; refused heartbeats
-//! cannot *(b11)*. `registration` asks for the next one. `docs/internals/design/leases.md` has the rules.
+//! Tracks the node's current incarnation, and ends it when necessary. An incarnation is *latched* (barred for good from
+//! heartbeats and starts) before its end is reported *(4, b9)*. It ends when the leader says so, when its lease
+//! expires, or when its guard latches it. Refused heartbeats do not end it *(b11)*. `registration` asks for the next
+//! incarnation. `docs/internals/design/leases.md` has the rules.
 
 use cluster::agent::ToLeader;
 use cluster::{End, Incarnation, Moment, OnQuorumLoss, Proof};
@@ -21,8 +22,8 @@ pub(crate) enum AgentPhase {
     Serving { registered: u64 },
     /// The incarnation is latched. The agent waits until nothing of it is left.
     Ending(Ending),
-    /// Nothing of the last incarnation is left. The agent asks for the next one, and does so again at `again`. While it
-    /// awaits an answer, the cluster may have made the next incarnation already.
+    /// Nothing of the last incarnation is left. The agent asks for the next incarnation, and repeats that at `again`.
+    /// While `awaits_answer` is true, the cluster may already have created that incarnation.
     Registering { again: Moment, awaits_answer: bool },
     /// The node has left, and tells the leader again at `again`. That is `None` once the leader knows, or the agent has
     /// given up waiting.
@@ -111,7 +112,7 @@ impl Agent {
                 self.end_incarnation("it is of an earlier generation", EndScope::Everything);
             }
             Life::Current if guard.incarnation == incarnation => self.resume_serving(now, guard),
-            // The guard does not know the incarnation, but nothing runs unguarded either, so it can be opened now.
+            // The guard does not know the incarnation. No container runs, so it is safe to open it in the slot now.
             Life::Current if self.actual.is_empty() => self.begin_serving(0),
             Life::Current | Life::Latched => {
                 self.end_incarnation("it was ending before, or its guard does not know it", EndScope::StopContainers);
@@ -125,7 +126,7 @@ impl Agent {
         // An earlier agent has registered the incarnation, perhaps with another fencing class.
         self.class.send_soon(now);
         self.phase = AgentPhase::Serving { registered: 0 };
-        self.lease = Lease::recalled(self.terms.named.lease, guard.deadline);
+        self.lease = Lease::recalled(self.terms.announced.lease, guard.deadline);
         self.terms.recall(&guard);
         // The lease may have run out while no agent lived. That must be seen before the first heartbeat.
         self.end_if_expired_or_latched(now);
@@ -134,7 +135,7 @@ impl Agent {
     /// Opens the incarnation in the guard's slot, without a lease. Heartbeats begin when the slot shows it.
     pub(crate) fn begin_serving(&mut self, registered: u64) {
         self.phase = AgentPhase::Serving { registered };
-        self.lease = Lease::none(self.terms.named.lease);
+        self.lease = Lease::none(self.terms.announced.lease);
         self.out.push(Effect::Deadline { incarnation: self.journal.incarnation, at: None });
     }
 
@@ -183,8 +184,9 @@ impl Agent {
         }
         match self.phase {
             AgentPhase::Serving { .. } => {
-                // Even `keep` containers end, unless the incarnation never had a lease. A link can fail again just
-                // after a registration, and such an incarnation has no lease that could run out instead.
+                // If the incarnation had a lease, even `keep` containers end. If it never had one, the link may only
+                // have failed again just after the registration. `keep` containers then run on, as they do when a lease
+                // expires.
                 let had_lease = self.lease.end().is_some();
                 let scope = if had_lease { EndScope::Everything } else { EndScope::StopContainers };
                 self.end_incarnation("the cluster has recorded it as ended", scope);
@@ -222,7 +224,7 @@ impl Agent {
         }
         self.desired.clear();
         self.undo_all_preparations();
-        self.lease = Lease::none(self.terms.named.lease);
+        self.lease = Lease::none(self.terms.announced.lease);
 
         // An epoch whose intent becomes durable only now must not start without a lease.
         let unstarted = self.actual.keys_where(|_, work| matches!(work.phase, Phase::Beginning { .. }));
@@ -245,7 +247,7 @@ impl Agent {
     }
 
     /// Takes the next steps of the incarnation's end. The cluster restarts containers elsewhere as soon as the end is
-    /// reported, so the agent goes on to `Registering`, where it reports, only after all four steps.
+    /// reported. So the agent enters `Registering`, which sends that report, only after all four steps below.
     pub(crate) fn advance_ending(&mut self, now: Moment) {
         let AgentPhase::Ending(ending) = self.phase else { return };
 
@@ -272,7 +274,7 @@ impl Agent {
             return;
         }
 
-        // Step 3: a new listing shows nothing unknown. If it does, that is stopped, and step 2 waits for it.
+        // Step 3: a new listing must show no unknown workload. Any that it shows is stopped, and step 2 waits again.
         let Some(final_listing) = ending.final_listing else {
             let final_listing = self.list_workloads();
             self.phase = AgentPhase::Ending(Ending { final_listing: Some(final_listing), ..ending });
@@ -314,9 +316,8 @@ impl Agent {
         self.write(Record::Over { incarnation: self.journal.incarnation, proof: Some(proof) })
     }
 
-    /// Whether leaving would give a stronger proof than the recorded one. The guard's proof does not cover `keep`
-    /// containers, and a node that leaves stops those too. It cannot prove that for another boot, because the original
-    /// of a cloned machine may run them.
+    /// Whether a leaving node can replace the recorded `Proof::Guard` by the stronger `Proof::Left`, which also covers
+    /// `keep` containers. After a reboot it cannot: this machine may be a clone, and the original may still run them.
     pub(crate) fn can_prove_more_than_guard(&self) -> bool {
         self.journal.life == Life::Over(Some(Proof::Guard)) && self.is_same_boot()
     }

@@ -25,7 +25,8 @@ pub struct Config {
     pub run: AgentRun,
     /// Runtimes, resources and class of the node. `facts.terms` is replaced by the lease terms in force.
     pub facts: NodeFacts,
-    /// A guard was running when the agent started. Without one, everything that ends with its guard has ended.
+    /// A guard was running when the agent started. If none was, the kernel has killed all `stop` and `pause` containers
+    /// together with the last guard.
     pub guard_found: bool,
 }
 
@@ -103,7 +104,7 @@ pub enum Input {
     Leave,
 }
 
-/// The result of an order, or an event without one. "It" is the epoch that `Input::Happened` names.
+/// The result of an order, or an event that no order has caused. "It" is the epoch that `Input::Happened` names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Happened {
     /// Its claim is written and its first process runs.
@@ -124,12 +125,13 @@ pub enum Happened {
     JobOver {
         end: End,
     },
-    /// Its processes were killed and its guard is gone. If the kernel kills it with the guard, the node is to blame for it.
+    /// Its processes were killed and its guard is gone. Unless its policy is `keep`, this counts as a fault of the
+    /// node.
     EndedWithGuard,
     /// It has no processes left, its volume is unmounted, and its network is gone.
     Stopped,
-    /// Its tasks are killed and its network is gone. They may still wait in the kernel, and what they write is refused once
-    /// another epoch has taken their images.
+    /// Its tasks are killed and its network is gone. The tasks may still wait in the kernel. The storage refuses their
+    /// writes once another epoch has taken the images.
     Abandoned,
     /// A file system that it has mounted takes no more writes.
     FileSystemFailed {
@@ -280,23 +282,23 @@ pub enum Effect {
         policy: OnQuorumLoss,
         spec: Arc<WantedSpec>,
     },
-    /// Signal, kill after `grace`, wait until the group is empty, unmount. Ends in `Stopped` or `StopFailed`. Also used for
-    /// what has ended already. Another order may come with a shorter grace, which then counts. A frozen container is
+    /// Signal, kill after `grace`, wait until the group is empty, unmount. Ends in `Stopped` or `StopFailed`. Also
+    /// cleans up after an epoch that has ended already. A second order may shorten the grace. A frozen container is
     /// thawed only if there is a grace.
     Stop {
         container: ContainerId,
         epoch: Epoch,
         grace: Span,
     },
-    /// Kill an epoch that is being stopped, and do not wait for its tasks and mounts. Ends in `Abandoned`. Ignore this
-    /// order unless the epoch uses a storage among `lost`, and all that it writes to is fenced or local. It overtakes
-    /// orders that hang.
+    /// Kill an epoch that is being stopped, and do not wait for its tasks and mounts. Ends in `Abandoned`. Carry this
+    /// out only if the epoch uses a storage in `lost`, and every storage that it writes to is fenced or local. This
+    /// order overtakes orders that hang.
     Abandon {
         container: ContainerId,
         epoch: Epoch,
         lost: Arc<BTreeSet<Name>>,
     },
-    /// Change the limits of that epoch while it runs. They may be the ones that it has.
+    /// Change the limits of that epoch while it runs. The new limits may equal the current ones.
     Resize {
         container: ContainerId,
         epoch: Epoch,
@@ -341,8 +343,8 @@ pub enum Effect {
     Watch(Arc<Watch>),
     /// Direct these addresses and serve these members, and no others. Send `Input::Balanced` about each.
     Balance(Arc<crate::Balancing>),
-    /// Take a step with a shared disk of that epoch, and send `Input::Disk`. None follows the `Stop` of the epoch, which
-    /// ends in `Stopped` only when all its disks are let go.
+    /// Take a step with a shared disk of that epoch, and send `Input::Disk`. No such order follows the `Stop` of the
+    /// epoch. That stop ends in `Stopped` only when all disks of the epoch are released.
     Disk {
         container: ContainerId,
         epoch: Epoch,
@@ -369,7 +371,8 @@ pub enum Effect {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Audience {
-    /// All voters of the newest membership, of both sets if it is joint, or all known members before the first.
+    /// All voters of the newest membership, including the outgoing ones of a joint membership. Until a membership is
+    /// known, all known members.
     Voters,
     Member(MemberId),
 }

@@ -1,6 +1,6 @@
-//! The part of an agent's state that must survive a restart: which incarnation it is, what it has begun, and what it must
-//! never start again. The state is the sum of small records. `nodeagent` encodes and stores them in order, reports when they
-//! are on disk, and gives the sum to the next agent.
+//! The part of an agent's state that must survive a restart: its incarnation, the epochs that it has begun, and the
+//! epochs that it must never start again. The state results from applying small records in order. `nodeagent` encodes
+//! and stores the records, reports when they are on disk, and gives the resulting state to the next agent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use cluster::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The sum of all records.
+/// The state that results from all records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Journal {
     pub generation: Generation,
@@ -19,7 +19,7 @@ pub struct Journal {
     /// The boot in which `incarnation` was registered.
     pub boot: BootId,
     pub life: Life,
-    /// The lease terms that heartbeats name.
+    /// The lease terms that heartbeats announce.
     pub terms: LeaseTerms,
     /// The newest revision that was acted on under `incarnation`. Older desired sets are dropped *(9)*.
     pub revision: Revision,
@@ -67,10 +67,11 @@ pub struct Begun {
     /// The policy for the loss of the lease. Fixed for the life of the epoch *(7, a4)*.
     pub policy: OnQuorumLoss,
     pub stop_grace: Span,
-    /// It was seen running. An epoch without this mark that is gone after a restart never started.
+    /// The epoch was seen running. If this is false and the epoch is gone after a restart, its start counts as failed.
     pub ran: bool,
-    /// Its end was ordered. The next agent goes on ending it, and nothing can revoke that *(handover)*. Written for
-    /// `keep` epochs, which outlive the incarnation, and for graceful stops that the leader has not ordered.
+    /// The agent has decided to stop the epoch. The next agent finishes that stop, and nothing can revoke it
+    /// *(handover)*. Written for `keep` epochs, which outlive the incarnation, and for graceful stops that the leader
+    /// has not ordered.
     #[serde(default)]
     pub stopping: bool,
 }
@@ -78,10 +79,10 @@ pub struct Begun {
 /// The use of one shared disk by one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskNote {
-    /// The newest reservation. It and all before it are never mounted again.
+    /// The number of the newest reservation. Neither this nor an earlier reservation is ever mounted again.
     pub number: u64,
     pub mount: MountNote,
-    /// The newest job, which is never begun again, and its result once it is over.
+    /// The number of the newest job, which is never begun again. `job_outcome` has its result once it is over.
     pub job: u64,
     pub job_outcome: Option<Result<(), Arc<str>>>,
 }
@@ -174,8 +175,8 @@ impl Journal {
         }
     }
 
-    /// Errs if a node with this journal cannot serve `generation`: it has served a later one, or another with the same number,
-    /// and this generation does not know what that one assigned to the node.
+    /// Errs unless `generation` is the journal's own generation or a later one. Any other generation does not know
+    /// which containers the journal's generation has assigned to this node.
     pub fn admits(&self, generation: Generation) -> Result<(), OtherGeneration> {
         let is_same = generation == self.generation;
         let is_later = generation.number > self.generation.number;
@@ -245,11 +246,12 @@ impl Journal {
         if highest.is_none_or(|highest| highest < epoch) {
             self.closed.insert(container, Closed { epoch, end: end.clone() });
         }
-        // The notes about shared disks stay while a later epoch has one among them.
-        if let Some(notes) = self.disks.get(&container)
-            && notes.values().all(|(note_epoch, _)| *note_epoch <= epoch)
-        {
-            self.disks.remove(&container);
+        // Remove the container's disk notes, unless one belongs to a later epoch.
+        if let Some(notes) = self.disks.get(&container) {
+            let has_later_note = notes.values().any(|(note_epoch, _)| *note_epoch > epoch);
+            if !has_later_note {
+                self.disks.remove(&container);
+            }
         }
         if let Some(epochs) = self.begun.get_mut(&container) {
             epochs.remove(&epoch);

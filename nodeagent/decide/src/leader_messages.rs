@@ -1,5 +1,5 @@
-//! Sends messages to the leader, at most one of each kind in a turn. Every new session gets everything again, because a leader
-//! may have died with what it was told. The driver finds the leader.
+//! Sends messages to the leader, at most one of each kind in a turn. Every new session gets all messages again, because
+//! the last leader may have died before it committed them. The driver finds the leader.
 
 use cluster::agent::{DesiredItem, ToLeader, Wanted};
 use cluster::{ContainerId, MemberId, Moment, Span};
@@ -30,7 +30,7 @@ impl Session {
 }
 
 impl Agent {
-    /// Begins a session with `member`. Makes every message due again, because the last leader may have died with it.
+    /// Begins a session with `member`. Makes every message due again, because the last leader may have lost it.
     pub(crate) fn open_session(&mut self, now: Moment, member: MemberId) {
         self.session = Session { leader: Some(member), next_seek: now, is_holding_due: true };
         self.reports.repeat_all(now);
@@ -62,7 +62,7 @@ impl Agent {
                 self.tell_reports(now);
                 self.tell_terms(now);
                 self.tell_class(now);
-                self.tell_account(now);
+                self.tell_node_report(now);
                 self.tell_services(now);
                 self.tell_disks(now);
                 self.tell_mirrors();
@@ -117,8 +117,8 @@ impl Agent {
 
     /// Sends the reports about containers that are due.
     fn tell_reports(&mut self, now: Moment) {
-        // A leaving node holds back closings. The leader would answer them by new starts here, and the end of the
-        // incarnation covers them all.
+        // A leaving node does not report closed epochs, because the leader would start the containers here again. The
+        // report of the incarnation's end covers them all.
         let hold_closings = self.leaving;
         let reports = self.reports.take_due(now, self.journal.revision, hold_closings);
         if !reports.is_empty() {
@@ -140,7 +140,7 @@ impl Agent {
                     self.next_terms_message(),
                     self.next_disk_report(),
                     self.next_class_message(),
-                    self.next_account(),
+                    self.next_node_report(),
                     self.next_services(),
                 ];
                 due_times.into_iter().flatten().min()

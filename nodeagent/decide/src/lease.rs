@@ -14,13 +14,13 @@ use planted::planted;
 pub struct Lease {
     /// The length of the lease, L, counted from the time at which the heartbeat was sent.
     length: Span,
-    /// When the newest heartbeat was sent that each voter has acknowledged, by the membership that the voter named.
+    /// For each membership and each of its voters: the send time of the newest heartbeat that the voter acknowledged.
     acknowledged: BTreeMap<Arc<MembershipIdentity>, BTreeMap<MemberId, Moment>>,
     /// `None` until a majority has acknowledged a heartbeat.
     end: Option<Moment>,
-    /// When the newest heartbeat was sent that a majority acknowledged to this agent.
+    /// The send time of the newest heartbeat that a majority has acknowledged since this agent started.
     renewed: Option<Moment>,
-    /// Whether the lease was renewed since the lease terms were last named.
+    /// Whether the lease was renewed under the terms that heartbeats announce now.
     earned: bool,
 }
 
@@ -56,8 +56,8 @@ impl Lease {
         }
         self.forget_expired(now);
 
-        // Each membership is counted apart. Voters of different ones could add up to a majority that does not overlap
-        // with the majority of a fencing proof *(1)*.
+        // Each membership is counted separately. Voters of different memberships could add up to a majority that does
+        // not overlap with the majority of a fencing proof *(1)*.
         let membership = match self.acknowledged.keys().next() {
             Some(first) if planted!("memberships-count-together") => first,
             _ => identity,
@@ -87,8 +87,9 @@ impl Lease {
         self.acknowledged.retain(|_, sent_by_voter| !sent_by_voter.is_empty());
     }
 
-    /// Limits the end to `length` from now, and later renewals to the same. Only this brings an end nearer; it happens before
-    /// shorter terms are named *(a3)*. Returns the new end if it moved.
+    /// Shortens the lease so that it ends at most `length` from now, and limits later renewals to `length` too. This is
+    /// the only way in which the end moves earlier. It is done before heartbeats announce shorter terms *(a3)*. Returns
+    /// the new end if it moved.
     pub fn tighten(&mut self, now: Moment, length: Span) -> Option<Moment> {
         self.length = self.length.min(length);
         let limit = now + self.length;
@@ -100,12 +101,12 @@ impl Lease {
         self.end
     }
 
-    /// Undoes `tighten`: acknowledgements of the named terms count in full again.
+    /// Undoes `tighten` for later renewals: they last for `length` again.
     pub fn loosen(&mut self, length: Span) {
         self.length = length;
     }
 
-    /// Switches to newly named terms with a lease of `length`. Acknowledgements of the old terms no longer count.
+    /// Switches to newly announced terms with a lease of `length`. Acknowledgements of the old terms no longer count.
     pub fn rename(&mut self, length: Span) {
         self.length = length;
         self.acknowledged.clear();
@@ -116,7 +117,7 @@ impl Lease {
         self.end
     }
 
-    /// Returns when the newest heartbeat was sent that a majority has acknowledged.
+    /// Returns the send time of the newest heartbeat that a majority has acknowledged.
     pub fn renewed(&self) -> Option<Moment> {
         self.renewed
     }
@@ -130,7 +131,7 @@ impl Lease {
         self.end.is_some_and(|end| end <= now)
     }
 
-    /// Whether the lease was earned under the terms that are named now. True without a lease.
+    /// Whether the lease was renewed under the terms that heartbeats announce now. Also true if there is no lease yet.
     pub fn rests_on_named(&self) -> bool {
         self.earned || self.end.is_none()
     }

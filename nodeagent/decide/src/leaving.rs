@@ -1,5 +1,6 @@
-//! The waits of a node that leaves: for live migrations under way, for its containers, for the log to release its mirrors,
-//! and for the leader to learn of its end. A node without a majority waits for nobody. See docs/internals/design/shutdown.md.
+//! Takes a node through the steps of leaving. The node waits for live migrations under way, for its containers to stop,
+//! for the log to release its mirrors, and for the leader to learn of its end. A node that reaches no majority does not
+//! wait for migrations or mirrors. See docs/internals/design/shutdown.md.
 
 use cluster::{End, Moment, OnQuorumLoss, Span};
 
@@ -16,11 +17,12 @@ const ORDERED_WITHIN: Span = Span::seconds(4);
 const MIGRATED_WITHIN: Span = Span::seconds(30);
 /// Longest wait for the log to release the mirrors.
 const RELEASED_WITHIN: Span = Span::seconds(8);
-/// Longest wait for the journal to take the end. Its disk may be full.
+/// Longest wait for the journal to store the incarnation's end. The journal's disk may be full.
 const RECORDED_WITHIN: Span = Span::seconds(10);
-/// Longest wait for the leader after the end. An election takes less. The next agent reports the end again.
+/// Longest wait for the leader to confirm the incarnation's end, which is longer than an election. If the wait fails,
+/// the next agent reports the end again.
 const KNOWN_WITHIN: Span = Span::seconds(4);
-/// Time that leaving takes at most beside the waits and the graces, unless something hangs.
+/// Time that leaving may take in addition to the waits and the stop graces, unless something hangs.
 const SPARE: Span = Span::seconds(30);
 
 /// The progress of a node that leaves.
@@ -50,11 +52,11 @@ enum Wait {
 impl Agent {
     /// Whether a majority has renewed the lease lately: more than half of it is left.
     pub fn has_majority(&self, now: Moment) -> bool {
-        let half_lease = Span(self.terms.named.lease.0 / 2);
+        let half_lease = Span(self.terms.announced.lease.0 / 2);
         self.is_serving() && self.lease.end().is_some_and(|lease_end| now + half_lease < lease_end)
     }
 
-    /// Returns the time after which a node that begins to leave now has left, unless something hangs.
+    /// Returns the longest time that the node would need to leave if it began now, unless something hangs.
     pub fn leaves_within(&self) -> Span {
         let longest_grace = self.actual.iter().map(|(_, work)| work.stop_grace).max().unwrap_or_default();
         let may_migrate = self.has_live_migration() || self.awaits_orders();
@@ -91,7 +93,8 @@ impl Agent {
         if self.is_serving() && self.actual.is_empty() {
             self.release_mirrors_then_end(now);
         }
-        // Without a lease nothing thaws the frozen writes of a mirror, and their containers could never end.
+        // Take the mirrors down. Without a lease their frozen writes would never resume, and the containers that wait
+        // for those writes could never end.
         let has_incarnation_ended = !matches!(self.phase, AgentPhase::Serving { .. } | AgentPhase::Waking);
         if has_incarnation_ended {
             self.order_mirrors(Stage::TakingDown);
@@ -148,11 +151,12 @@ impl Agent {
         let AgentPhase::Registering { awaits_answer, .. } = self.phase else { return };
         self.kill_where(now, |_, _| true);
 
-        // The cluster may have made a new incarnation from the open registration, and then that one must leave.
+        // Wait for the answer to the registration. It may have created a new incarnation, which must then leave too.
         if awaits_answer {
             return;
         }
-        // The recorded end does not cover `keep` containers, so the node goes through the end again, with all of them.
+        // The recorded end does not cover `keep` containers. So the incarnation is ended again, this time with all
+        // containers.
         if !self.actual.is_empty() || self.can_prove_more_than_guard() {
             self.begin_ending(EndScope::Everything, None);
             self.advance_ending(now);
@@ -231,7 +235,7 @@ impl Agent {
         deadlines.into_iter().flatten().filter(|deadline| now < *deadline).min()
     }
 
-    /// Whether this agent has just taken over from another, and has yet to learn what the node does.
+    /// Whether this agent has just started or taken over an incarnation, and still waits for its first desired set.
     fn awaits_orders(&self) -> bool {
         match self.phase {
             AgentPhase::Waking => true,

@@ -1,5 +1,5 @@
-//! Orders new limits for containers whose CPU or memory was changed while they run. A new agent orders them for every
-//! container, because it does not know what the one before has done.
+//! Orders new limits for containers whose CPU or memory was changed while they run. A new agent orders limits for every
+//! container, because it does not know which limits the previous agent has set.
 
 use std::collections::BTreeMap;
 

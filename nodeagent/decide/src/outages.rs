@@ -1,6 +1,6 @@
-//! Handles storages that do not answer. Health probes of their containers do not count. A container that is
-//! to stop cannot end, because its tasks wait in the kernel; where the storage refuses late writes, it is killed and
-//! abandoned, so that it can start elsewhere *(d4)*.
+//! Handles storages that do not answer. Health probes of their containers do not count. Such a container cannot be
+//! stopped, because its tasks wait in the kernel. If the storage refuses late writes, the container is killed and
+//! *abandoned*: the agent does not wait for its tasks, so that it can start elsewhere *(d4)*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,8 @@ pub(crate) struct Outages {
     pub stalled: BTreeSet<Name>,
     /// The storages that are lost here and refuse late writes.
     lost: BTreeSet<Name>,
-    /// The storages with a mirror whose writes wait for the log. Only a new incarnation may be able to ask it.
+    /// The storages with a mirror whose writes are frozen until the log lets them resume. The node may need a new
+    /// incarnation before it can request that.
     pub frozen: BTreeSet<Name>,
     /// The epochs whose mirror hangs for good while its storage answers, each with that storage.
     pub hung: BTreeMap<Key, Name>,
@@ -53,11 +54,12 @@ impl Outages {
     }
 
     /// Whether the storage of the container is lost here, and refuses late writes.
-    pub fn hangs(&self, spec: &WantedSpec) -> bool {
+    pub fn has_lost_storage_of(&self, spec: &WantedSpec) -> bool {
         self.lost.contains(&spec.storage.name)
     }
 
-    /// Whether the disk cannot be unmounted now, and need not be, because its next holder shuts this node out.
+    /// Whether the disk's storage is lost and the disk's next holder will fence this node. The disk then cannot be
+    /// unmounted, but it is safe to leave it mounted.
     pub fn has_lost(&self, disk: &WantedDisk) -> bool {
         self.takeovers_fence && storage_of(disk).is_some_and(|storage| self.lost.contains(storage))
     }

@@ -1,6 +1,7 @@
-//! Decides the fate of containers of policy `pause`, which the guard freezes when their incarnation ends. The next
-//! registration names those that were simply running. Only a desired set of the new incarnation thaws them, and only
-//! together with a lease; all others are killed as they are. `docs/internals/design/leases.md` has the rules.
+//! Decides whether containers of policy `pause` are thawed or killed. The guard freezes them when their incarnation
+//! ends. The next registration lists those that were running with no operation under way. A container is thawed only
+//! when the new incarnation has a lease and its desired set includes the container. All others are killed while frozen.
+//! `docs/internals/design/leases.md` has the rules.
 
 use std::sync::Arc;
 
@@ -55,8 +56,8 @@ impl Agent {
         }
     }
 
-    /// Kills the `pause` containers that were in the middle of something when their incarnation ended. They cannot go on
-    /// after a thaw, because the programs that worked for them are dead.
+    /// Kills the `pause` containers that had an operation under way when their incarnation ended: see `is_settled`.
+    /// They cannot go on after a thaw, because the programs that carried out the operation are dead.
     pub(crate) fn kill_unsettled_pauses(&mut self, now: Moment) {
         let unsettled =
             self.actual.keys_where(|key, work| work.policy == OnQuorumLoss::Pause && !self.is_settled(key, work));
@@ -66,7 +67,7 @@ impl Agent {
         }
         self.pauses.killed = incarnation;
         self.kill_where(now, |key, _| unsettled.contains(&key));
-        // An ordinary stop queues behind an order that hangs in the frozen container. This order overtakes both.
+        // The stops above may queue behind an order that hangs in the frozen container. `KillPaused` does not queue.
         self.out.push(Effect::KillPaused { incarnation, spared: self.running_pauses() });
     }
 
@@ -75,8 +76,8 @@ impl Agent {
         work.phase == Phase::Running && !self.departures.is_paused(key) && self.disks.are_at_rest(key)
     }
 
-    /// Ends the epochs of policy `pause` if the guard has killed them. The agent does not wait for their exits, because
-    /// their starter may hang before it tells of them.
+    /// Ends the epochs of policy `pause` if the guard has killed them. The agent does not wait for their `Exited`
+    /// events, because the process that would report them may hang.
     pub(crate) fn end_pauses_killed_by_guard(&mut self, now: Moment) {
         let none_is_left = self.guard.is_some_and(|guard| guard.alive && guard.pause == PauseState::Nothing);
         if !none_is_left || self.actual.is_empty() {

@@ -1,6 +1,7 @@
-//! Compares what is wanted with what runs, and orders the difference. One epoch of a container runs at a time, and never
-//! one at or below a closed one. The agent never restarts a container by itself: an epoch that has ended is closed, and
-//! the leader assigns the next. `epochs` moves each epoch through its phases.
+//! Compares the desired set with the epochs that run, and orders the difference. Only one epoch of a container runs at
+//! a time. Once an epoch is closed, neither it nor an earlier epoch starts. The agent never restarts a container by
+//! itself: an epoch that has ended is closed, and the leader assigns the next. `epochs` moves each epoch through its
+//! phases.
 
 use cluster::agent::{DesiredItem, DesiredSet, Wanted, WantedSpec};
 use cluster::{Class, ContainerId, End, Moment, Observed, OnQuorumLoss, Span};
@@ -27,7 +28,7 @@ impl Agent {
         }
         self.reports.drop_confirmed_closings(set.revision, &self.desired);
         self.forget_closed_epochs();
-        self.look_after(&set.watch);
+        self.order_watch(&set.watch);
         self.health.reports_ready = set.watch.reports_ready;
         self.services.wanted = set.services.clone();
     }
@@ -103,8 +104,9 @@ impl Agent {
     /// Ends the starts that the last agent did not finish.
     fn end_interrupted_starts(&mut self, now: Moment) {
         for key in std::mem::take(&mut self.interrupted) {
-            // Neither container nor node is at fault, so the epoch counts as stopped, and the leader places the container
-            // again at once. It would not do that for a container without failover, so that one counts as failed.
+            // Neither the container nor the node is at fault, so the epoch is reported as stopped, and the leader
+            // places the container again at once. The leader would not do that for a container without failover, so
+            // such a container is reported as a failed start.
             let spec = self.desired.spec_if_wanted(key, Wanted::Run);
             let end = match spec {
                 Some(spec) if !has_failover(spec) => End::StartFailed { reason: INTERRUPTED.into() },
@@ -114,7 +116,7 @@ impl Agent {
         }
     }
 
-    /// Kills the containers whose grace an operator has taken away.
+    /// Kills the containers that an operator has ordered to stop without a grace.
     fn force_stops(&mut self, now: Moment) {
         for key in self.actual.keys_where(|key, work| self.is_stop_forced(key, work)) {
             let Some(work) = self.actual.get_mut(key) else { continue };
@@ -158,7 +160,8 @@ impl Agent {
             }
             return;
         }
-        // Either this epoch is here already, or another one, which must be closed on disk before this one may begin.
+        // An epoch of the container is here already. If it is a different epoch, its closing must reach the disk before
+        // this epoch may begin.
         if self.actual.has(item.container) {
             return;
         }
@@ -200,14 +203,14 @@ impl Agent {
         let Some(spec) = self.desired.spec(item.spec).cloned() else { return };
         let Some(work) = self.actual.get_mut(key) else { return };
         work.phase = Phase::Starting;
-        // The policy is that of the intent. A change in a later set takes effect with the next epoch *(7, a4)*.
+        // Use the policy that was written with the intent. A changed policy applies from the next epoch *(7, a4)*.
         let Work { incarnation, policy, .. } = *work;
         self.given.insert(key, spec.spec.resources);
         self.out.push(Effect::Start { container, epoch, incarnation, policy, spec });
         self.report_observed(now, key, policy, Observed::Starting);
     }
 
-    /// Sees to it that an epoch that is to stop gets closed and reported, even if it was never here.
+    /// Ensures that an epoch that is to stop gets closed and reported, even if it never ran here.
     fn ensure_closed(&mut self, now: Moment, item: &DesiredItem) {
         if self.journal.is_closed(item.container, item.epoch) {
             self.report_closed_again(now, item);
@@ -217,7 +220,7 @@ impl Agent {
         if self.actual.has(item.container) {
             return;
         }
-        // The epoch never ran here. It is closed all the same, or a late order could start it after the report.
+        // The epoch never ran here. Close it anyway, because a late order could otherwise start it after the report.
         let key = (item.container, item.epoch);
         let work = Work {
             incarnation: self.journal.incarnation,
@@ -232,7 +235,7 @@ impl Agent {
     /// Reports again that an epoch is closed, because the leader still names it.
     fn report_closed_again(&mut self, now: Moment, item: &DesiredItem) {
         let key = (item.container, item.epoch);
-        // The closing may not be on disk while the epoch is still in `actual`. A crash could then undo what was reported.
+        // While the epoch is in `actual`, its closing may not be on disk yet, and a crash could undo it. So wait.
         if self.actual.contains(key) {
             return;
         }

@@ -1,5 +1,6 @@
 //! Asks the leader for the node's next incarnation, and takes the answer. A registration names the incarnation that it
-//! ends, so that a late duplicate is refused *(3)*, and says which containers of that one are left *(b10, p2)*.
+//! ends, so that a late duplicate is refused *(3)*. It also says which containers of that incarnation are left
+//! *(b10, p2)*.
 
 use cluster::agent::ToLeader;
 use cluster::command::Registration;
@@ -19,8 +20,8 @@ impl Agent {
     pub(crate) fn register(&mut self, now: Moment) {
         let (paused, paused_for) = self.pauses_to_adopt(now);
 
-        // The guard's proof would let the cluster start the frozen containers elsewhere. If there are any, the
-        // registration stands for that proof, and adopts them in the same step *(p2)*.
+        // With frozen containers, the end is not reported separately, because the cluster would start them elsewhere.
+        // The registration then serves as the proof of the end, and adopts them in the same step *(p2)*.
         if paused.is_empty()
             && let Some(end_report) = self.end_report()
         {
@@ -89,13 +90,14 @@ impl Agent {
             return;
         }
         self.say(format!("registration refused: {reason}; the cluster has {current}"));
-        self.phase = AgentPhase::Registering { again: now + self.terms.named.heartbeat, awaits_answer: false };
+        self.phase = AgentPhase::Registering { again: now + self.terms.announced.heartbeat, awaits_answer: false };
         if current == self.journal.incarnation {
             return;
         }
 
-        // The cluster has an incarnation that the journal does not know, and the next registration must name that one.
-        // It is first latched and ended here like any other. The members tell by the boot id whether it ran here.
+        // The cluster has an incarnation that the journal does not know, and the next registration must name it. So the
+        // agent adopts that incarnation, and then latches and ends it as usual. The members use the boot id to decide
+        // whether it ran here.
         self.write(Record::Adopted { incarnation: current, boot: self.config.boot });
         let scope = if self.changes_generation() { EndScope::Everything } else { EndScope::StopContainers };
         let in_guard = if current == Incarnation(0) { None } else { Some(current) };

@@ -22,7 +22,8 @@ impl Repeat {
     const FIRST: Span = Span::millis(1_000);
     /// The longest interval: often enough to correct a leader that was restored from a backup.
     const LAST: Span = Span::seconds(60);
-    /// The interval while a handover waits. It may have been cancelled and ordered again, which looks the same from here.
+    /// The longest interval for a report that a handover waits for. It is short, because the leader may have cancelled
+    /// the handover and ordered it again, which this node cannot detect.
     const AWAITED: Span = Span::seconds(2);
 
     /// Returns a schedule whose first sending is due at `now`.
@@ -31,7 +32,7 @@ impl Repeat {
     }
 
     /// Notes that the message was sent at `now`, and schedules the next sending.
-    pub fn said(&mut self, now: Moment) {
+    pub fn mark_sent(&mut self, now: Moment) {
         self.schedule_next(now, Repeat::LAST);
     }
 
@@ -63,11 +64,11 @@ pub struct Reports {
 
 impl Reports {
     /// Sets the report about the state of an epoch. The same report again changes nothing.
-    pub fn say(&mut self, now: Moment, key: Key, policy: OnQuorumLoss, content: Reported) {
+    pub fn report_state(&mut self, now: Moment, key: Key, policy: OnQuorumLoss, content: Reported) {
         let report = PendingReport::new(now, policy, content);
         if let Some(pending) = self.states.get(&key) {
             let is_same = pending.content == report.content;
-            // An epoch closes once. The first report of that may say more than a repetition from the journal.
+            // Keep the first report of a closing. A repetition is built from the journal, and may have less detail.
             let closes_again = pending.is_closing() && report.is_closing();
             if is_same || closes_again {
                 return;
@@ -97,10 +98,12 @@ impl Reports {
             if !report.is_closing() {
                 return true;
             }
-            let is_still_named = desired.item(container).is_some_and(|item| item.epoch <= epoch);
-            // A set that is no newer than the report cannot show its effect.
+            // The leader still needs the report while it assigns this or an earlier epoch to the node.
+            let is_still_assigned = desired.item(container).is_some_and(|item| item.epoch <= epoch);
+            // Only a set that is newer than the report can show that the leader has received it.
             let is_set_newer = report.sent_at_revision.is_some_and(|sent_at| sent_at < revision);
-            is_still_named || !is_set_newer
+            let is_confirmed = is_set_newer && !is_still_assigned;
+            !is_confirmed
         });
     }
 
@@ -150,7 +153,7 @@ impl PendingReport {
         PendingReport { content, policy, repeat: Repeat::at_once(now), sent_at_revision: None }
     }
 
-    /// Whether a handover waits for this report. That holds for all but those about a container's state and health.
+    /// Whether a handover waits for this report. Only reports about a container's state or health are not waited for.
     fn is_about_handover(&self) -> bool {
         !matches!(
             self.content,

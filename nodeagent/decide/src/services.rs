@@ -1,6 +1,6 @@
-//! Orders the node's part in balanced services from the driver, and reports to the leader what the driver finds.
-//! Directors fall silent shortly before a majority can suspect the node, so that the old director of an address is
-//! silent before the new one begins.
+//! Tells the driver this node's part in balanced services, and reports the driver's findings to the leader. A
+//! *director* answers for a service's address. It falls silent shortly before a majority can suspect its node, so that
+//! the old director of an address is silent before the new director begins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use crate::incarnation::AgentPhase;
 use crate::interface::Effect;
 use crate::reports::Repeat;
 
-/// Time for which the first report of an agent waits for every member and director. A report without one of them
-/// would take it out of its service.
+/// Longest time that an agent's first report waits for findings about all members and directors. The leader would take
+/// a member or director that is missing from the report out of its service.
 const FIRST_REPORT_WITHIN: Span = Span::seconds(1);
 
 /// Everything that the driver must do for services. Replaces the order before.
@@ -69,7 +69,7 @@ impl Readiness {
         self.verdict == Some(None)
     }
 
-    /// Returns the time to the next check: short while the member is missed.
+    /// Returns the time to the next check. It is short while the member is not ready, or its last check has failed.
     pub fn pause(&self) -> Span {
         if self.is_ready() && !self.is_in_doubt { Span::seconds(2) } else { Span::millis(250) }
     }
@@ -108,8 +108,8 @@ impl DriverFindings {
         self.members.insert((service, member.container, member.epoch), member);
     }
 
-    /// Removes and returns the findings about the directors and members of `service` that are ordered. Also returns
-    /// whether each of those has one.
+    /// Removes and returns the findings about the ordered directors and members of `service`. The second value is true
+    /// if no finding was missing.
     fn take_service(&mut self, service: &WantedService, order: &Balancing) -> (ServiceFinding, bool) {
         let mut finding = ServiceFinding { incarnation: order.incarnation, ..ServiceFinding::default() };
         let mut is_complete = true;
@@ -151,7 +151,7 @@ impl Services {
         }
     }
 
-    /// Makes the report from the findings about what is ordered, and forgets the others.
+    /// Builds the report from the findings about ordered directors and members. Drops all other findings.
     fn make_report(&mut self, now: Moment) {
         let Some(order) = self.ordered.clone() else { return };
         let Some(services) = &order.services else { return };
@@ -187,7 +187,7 @@ impl Agent {
     pub(crate) fn balance(&mut self, now: Moment) {
         let services = match self.phase {
             AgentPhase::Serving { .. } if self.desired.is_known() => Some(self.services.wanted.clone()),
-            // The directors of the agent before go on until this one knows better.
+            // Without a desired set, leave the directors as the previous agent has set them up.
             AgentPhase::Serving { .. } | AgentPhase::Waking => return,
             AgentPhase::Ending(_) | AgentPhase::Registering { .. } | AgentPhase::Left { .. } => None,
         };
@@ -226,10 +226,10 @@ impl Agent {
         if !has_director {
             return None;
         }
-        // This is a quarter of a heartbeat before a majority can suspect the node and choose another director. Any
-        // later, two directors could answer for one address.
+        // Directors fall silent 2.25 heartbeat intervals after the last renewal. That is a quarter of an interval
+        // before a majority can suspect the node and choose another director, so two never answer for one address.
         let renewed_at = self.lease.renewed()?;
-        Some(renewed_at + self.terms.named.heartbeat.scaled_up(9, 4))
+        Some(renewed_at + self.terms.announced.heartbeat.scaled_up(9, 4))
     }
 
     pub(crate) fn next_muting(&self, now: Moment) -> Option<Moment> {
@@ -242,7 +242,7 @@ impl Agent {
         if now < repeat.due {
             return;
         }
-        repeat.said(now);
+        repeat.mark_sent(now);
         let report = ToLeader::Serves { incarnation: self.journal.incarnation, findings: self.services.report.clone() };
         self.out.push(Effect::ToLeader(report));
     }

@@ -1,10 +1,11 @@
-//! Changes the lease terms so that the members never wait for less time than the guard may take *(a3)*. A change has
-//! four steps:
+//! Changes the lease terms (lease length and kill time) so that the members never wait for less time than the guard may
+//! take *(a3)*. Each heartbeat carries the terms by which the voters are to wait: these are the *announced* terms. A
+//! change has four steps:
 //!
-//! 1. The guard gets the shorter of the old and new lease and kill time, and its deadline is brought within that lease.
+//! 1. The guard gets the shorter lease and the shorter kill time of both terms, and its deadline is cut to that lease.
 //! 2. The new terms are written to the journal.
-//! 3. Heartbeats name them.
-//! 4. Once a lease has been earned under them, the guard gets their kill time, even if that is the longer one.
+//! 3. Heartbeats announce the new terms.
+//! 4. Once the lease has been renewed under the new terms, the guard gets their kill time, even if that is longer.
 
 use cluster::agent::ToLeader;
 use cluster::{LeaseTerms, Moment, Span};
@@ -17,17 +18,17 @@ use crate::reports::Repeat;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Terms {
-    /// The terms that heartbeats name.
-    pub named: LeaseTerms,
+    /// The terms that each heartbeat carries.
+    pub announced: LeaseTerms,
     /// New terms that are being written to the journal.
     pending: Option<PendingTerms>,
     /// The limits that were last written to the guard's slot.
     guard_limits: Option<GuardLimits>,
-    /// When to tell the leader again that the named terms are in force. `None` before the first time.
+    /// When to tell the leader again that the announced terms are in force. `None` before the first time.
     report: Option<Repeat>,
 }
 
-/// Terms that heartbeats will name once the journal record `record` is on disk.
+/// Terms that heartbeats will announce once the journal record `record` is on disk.
 #[derive(Clone, Copy, Debug)]
 struct PendingTerms {
     terms: LeaseTerms,
@@ -44,8 +45,8 @@ struct GuardLimits {
 }
 
 impl Terms {
-    pub fn new(named: LeaseTerms) -> Terms {
-        Terms { named, pending: None, guard_limits: None, report: None }
+    pub fn new(announced: LeaseTerms) -> Terms {
+        Terms { announced, pending: None, guard_limits: None, report: None }
     }
 
     /// Takes over the limits that the last agent wrote to the slot.
@@ -53,33 +54,34 @@ impl Terms {
         self.guard_limits = Some(GuardLimits { lease: guard.lease, kill: guard.kill });
     }
 
-    /// Begins a new incarnation. It has no lease, so its terms can be named as soon as the guard has them.
-    pub fn begin_incarnation(&mut self, named: LeaseTerms) {
-        *self = Terms::new(named);
+    /// Begins a new incarnation. It has no lease yet, so heartbeats can announce its terms as soon as the guard has
+    /// them.
+    pub fn begin_incarnation(&mut self, announced: LeaseTerms) {
+        *self = Terms::new(announced);
     }
 
     /// Returns the terms to change to, or `None` if no change is needed. `wanted` are those of the desired set.
     fn target(&self, wanted: Option<LeaseTerms>) -> Option<LeaseTerms> {
-        // A change that has been written is finished first, because a restarted agent would name its terms.
+        // A change that is in the journal is finished first, because a restarted agent would announce those terms.
         let target = match self.pending {
             Some(pending) => pending.terms,
             None => wanted?,
         };
-        if target == self.named { None } else { Some(target) }
+        if target == self.announced { None } else { Some(target) }
     }
 
-    /// Returns the kill time that the guard was last given, or the named one before that.
+    /// Returns the kill time that the guard was last given. If it was given none, returns the announced kill time.
     fn guard_kill(&self) -> Span {
-        self.guard_limits.map_or(self.named.kill, |limits| limits.kill)
+        self.guard_limits.map_or(self.announced.kill, |limits| limits.kill)
     }
 
-    /// Whether the guard accepts every deadline that these terms can earn, and kills within their kill time.
+    /// Whether the guard accepts deadlines as far away as was last ordered, and kills within the announced kill time.
     pub fn are_enforced_by(&self, guard: &GuardReport) -> bool {
         let Some(limits) = self.guard_limits else { return false };
         if guard.lease < limits.lease {
             return false;
         }
-        guard.kill <= self.named.kill || planted!("terms-named-at-once")
+        guard.kill <= self.announced.kill || planted!("terms-named-at-once")
     }
 
     /// Makes the report of the terms due again, because the leader has changed.
@@ -94,22 +96,24 @@ impl Agent {
         if !self.is_serving() {
             return;
         }
-        self.name_durable_terms(now);
+        self.announce_durable_terms(now);
         match self.terms.target(self.desired.terms()) {
             Some(target) => self.prepare_change_of_terms(now, target),
-            None => self.apply_named_terms(),
+            None => self.apply_announced_terms(),
         }
     }
 
-    /// Has the guard enforce limits that fit both the named terms and `target`, and then writes `target` to the journal.
+    /// Gives the guard limits that satisfy both the announced terms and `target`. Once the guard enforces those limits,
+    /// writes `target` to the journal.
     fn prepare_change_of_terms(&mut self, now: Moment, target: LeaseTerms) {
-        let named = self.terms.named;
+        let announced = self.terms.announced;
         let skips_guard = planted!("terms-named-at-once");
 
-        // During the change some voters count by the old terms and some by the new, so the guard keeps the shorter.
+        // During the change, some voters wait by the old terms and some by the new. So the guard gets the shorter lease
+        // and the shorter kill time.
         let limits = GuardLimits {
-            lease: named.lease.min(target.lease),
-            kill: self.terms.guard_kill().min(named.kill).min(target.kill),
+            lease: announced.lease.min(target.lease),
+            kill: self.terms.guard_kill().min(announced.kill).min(target.kill),
         };
         if !skips_guard {
             self.order_guard_limits(limits);
@@ -119,7 +123,7 @@ impl Agent {
             }
         }
 
-        // If shorter terms were named before the guard enforces them, the members could end their wait while
+        // If heartbeats announced shorter terms before the guard enforces them, the members could end their wait while
         // containers still run here *(a3)*.
         if self.terms.pending.is_none() && (self.guard_enforces(limits) || skips_guard) {
             let record = self.write(Record::Terms { terms: target });
@@ -127,14 +131,14 @@ impl Agent {
         }
     }
 
-    /// Lets heartbeats name the pending terms, once those are on disk.
-    fn name_durable_terms(&mut self, now: Moment) {
+    /// Makes the pending terms the announced terms, once they are on disk.
+    fn announce_durable_terms(&mut self, now: Moment) {
         let Some(PendingTerms { terms, record }) = self.terms.pending else { return };
         if self.durable < record {
             return;
         }
-        self.say(format!("terms: {} -> {} leases", self.terms.named.lease, terms.lease));
-        self.terms.named = terms;
+        self.say(format!("terms: {} -> {} leases", self.terms.announced.lease, terms.lease));
+        self.terms.announced = terms;
         self.terms.pending = None;
         self.terms.report = None;
         // Answers to heartbeats with the old terms no longer count, so a new heartbeat goes out at once.
@@ -142,19 +146,22 @@ impl Agent {
         self.heartbeats.send_soon(now);
     }
 
-    /// Brings the lease and the guard to the named terms, while no change is under way.
-    fn apply_named_terms(&mut self) {
-        let named = self.terms.named;
-        let is_lease_of_named_terms = self.lease.rests_on_named();
-        if planted!("terms-named-at-once") && !is_lease_of_named_terms {
+    /// Applies the announced terms to the lease and the guard. Called only while no change is under way.
+    fn apply_announced_terms(&mut self) {
+        let announced = self.terms.announced;
+        let may_hold_lease_of_old_terms = !self.lease.rests_on_named();
+        if planted!("terms-named-at-once") && may_hold_lease_of_old_terms {
             return;
         }
-        // A change that was called off may have shortened the lease.
-        self.lease.loosen(named.lease);
-        // The voters of a lease from before the change wait only for the old kill time. So the guard gets no more time
-        // until the lease has been renewed under the named terms.
-        let kill = if is_lease_of_named_terms { named.kill } else { self.terms.guard_kill().min(named.kill) };
-        self.order_guard_limits(GuardLimits { lease: named.lease, kill });
+        // Restore the full lease length, which a cancelled change may have shortened.
+        self.lease.loosen(announced.lease);
+        // Voters that granted the lease under the old terms wait only for the old kill time. So the guard's kill time
+        // must not grow until the lease has been renewed under the announced terms.
+        let mut kill = announced.kill;
+        if may_hold_lease_of_old_terms {
+            kill = kill.min(self.terms.guard_kill());
+        }
+        self.order_guard_limits(GuardLimits { lease: announced.lease, kill });
     }
 
     /// Writes `limits` to the guard's slot, unless they were the last to be written.
@@ -178,20 +185,22 @@ impl Agent {
         guard.kill <= limits.kill && is_deadline_within_lease
     }
 
-    /// Whether the cluster may rely on the named terms alone.
+    /// Whether the change of terms is complete, so that the cluster may forget the earlier terms.
     fn terms_are_in_force(&self) -> bool {
-        // A voter that has restarted counts by the terms in force alone. So the lease must have been earned under the
-        // named terms, and not under longer ones before them.
+        // A restarted voter waits only as long as the terms in force require. So this node must no longer hold a lease
+        // that was granted under earlier, longer terms.
         if !self.may_send_heartbeats() || !self.lease.rests_on_named() {
             return false;
         }
         let is_changing = self.terms.target(self.desired.terms()).is_some();
-        let named = self.terms.named;
-        let guard_has_them = self.guard.is_some_and(|guard| guard.kill == named.kill && guard.lease == named.lease);
+        let announced = self.terms.announced;
+        let guard_has_them =
+            self.guard.is_some_and(|guard| guard.kill == announced.kill && guard.lease == announced.lease);
         !is_changing && guard_has_them
     }
 
-    /// Tells the leader that the named terms are in force, if they are and the message is due.
+    /// Tells the leader that the announced terms are in force. Does nothing before they are, or before the message is
+    /// due.
     pub(crate) fn tell_terms(&mut self, now: Moment) {
         if !self.terms_are_in_force() {
             return;
@@ -200,8 +209,8 @@ impl Agent {
         if now < report.due {
             return;
         }
-        report.said(now);
-        let message = ToLeader::TermsInForce { incarnation: self.journal.incarnation, terms: self.terms.named };
+        report.mark_sent(now);
+        let message = ToLeader::TermsInForce { incarnation: self.journal.incarnation, terms: self.terms.announced };
         self.out.push(Effect::ToLeader(message));
     }
 

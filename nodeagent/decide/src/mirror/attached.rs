@@ -1,5 +1,5 @@
-//! Looks at a copy that is attached: finds out whether it is proven, says what to report, and picks one step from
-//! those that the pair needs and those that keep the device as it is ordered.
+//! Decides the turn of a copy that is attached: whether it is proven, which state to report, and which step to take.
+//! The step either serves the pair (see `pair`) or adjusts the device to its order.
 
 use cluster::{CopyState, Span};
 
@@ -15,8 +15,9 @@ impl Keeper {
         self.follow_flushes(sight);
         self.follow_disk(sight);
 
-        // A stale primary would acknowledge writes that the current copy never gets. A detach that has begun is
-        // finished whatever the order says now, because nothing else would end its freeze.
+        // A stale primary must step down, because it would acknowledge writes that the current copy never gets.
+        // A detach that has begun (`is_deposed`) is finished whatever the order says now. It has killed the writers and
+        // may have suspended I/O, which no step would resume in a connected pair.
         let must_step_down = device.is_primary && (!own.is_current || self.notes.is_deposed);
         if device.disk == Disk::Missing || must_step_down {
             return Turn { action: give_up(device, is_wanted), state: self.failed_or_unknown(), ..Turn::default() };
@@ -53,7 +54,7 @@ impl Keeper {
         if device.disk == Disk::UpToDate && is_compared {
             return true;
         }
-        // An earlier proof holds until the copy is detached.
+        // An earlier proof holds. It ends only in the cases above, or when the copy is attached anew.
         self.notes.is_proven
     }
 
@@ -95,7 +96,7 @@ impl Keeper {
 
     fn follow_flushes(&mut self, sight: Sight<'_>) {
         let Sight { order, device, is_wanted, .. } = sight;
-        // A mount keeps its options, so the note stays until the volume is unmounted, even if the order changes.
+        // A mount keeps its options. So `skips_flushes` stays set until the unmount, even if the order changes.
         if !is_wanted {
             self.notes.skips_flushes = false;
         } else if order.copies_write_through {
@@ -129,8 +130,8 @@ impl Keeper {
 
     fn state_to_report(&self, sight: Sight<'_>) -> CopyState {
         let Sight { order, own, device, .. } = sight;
-        // `Leaving` makes a copy stale, and a stale copy may be discarded. So a current one must see that its peer has
-        // all that it has, or the only copy with the last writes could be discarded.
+        // `Leaving` can make a copy stale, and a stale copy may be discarded. So a current copy reports it only while
+        // both disks are connected and up to date. Otherwise the only copy with the last writes could be discarded.
         let does_peer_hold_volume = order.is_held_elsewhere || device.is_peer_primary;
         let may_become_stale = !own.is_current || (does_peer_hold_volume && device.is_equal());
         if self.stage == Stage::Leaving && order.can_seal && may_become_stale {
@@ -138,7 +139,8 @@ impl Keeper {
         }
 
         if self.notes.is_proven {
-            // `Ready` lets a stale copy rejoin. Before the flush, a power cut could still take the blocks of its sync.
+            // `Ready` lets a stale copy rejoin. So it waits for the flush, before which a power cut could lose the
+            // synced blocks.
             let awaits_flush = !own.is_current && !self.is_flushed;
             return if awaits_flush { CopyState::Unproven } else { CopyState::Ready };
         }
@@ -153,7 +155,8 @@ impl Keeper {
     /// Chooses between the step that the pair needs and the upkeep of the device. A copy does one step at a time.
     fn most_urgent_step(&self, sight: Sight<'_>, pair_step: Option<Action>) -> Option<Action> {
         let Sight { now, own, device, .. } = sight;
-        // The peer may begin to write as soon as this copy is demoted, so the files must write through by then.
+        // The peer may write as soon as this copy is demoted, so try to write through first. A failure does not hold up
+        // the demotion.
         let is_demoting = pair_step == Some(Action::Demote);
         if is_demoting && !self.writes_through && self.is_due(Action::WriteThrough, now) {
             return Some(Action::WriteThrough);
@@ -168,7 +171,7 @@ impl Keeper {
         if !self.writes_through {
             return Some(Action::WriteThrough);
         }
-        // DRBD never flushes a sync, and a stale copy must not rejoin with blocks that a power cut would take.
+        // DRBD never flushes a sync. A stale copy must not rejoin while a power cut could still lose the synced blocks.
         if device.is_synced() && !own.is_current && !self.is_flushed {
             return Some(Action::Flush);
         }
@@ -178,7 +181,7 @@ impl Keeper {
     /// Returns a step that pauses or continues a sync, or gives the device its ordered size or sync rate.
     fn adjustment(&self, sight: Sight<'_>) -> Option<Action> {
         let Sight { now, order, device, .. } = sight;
-        // A step that waits for frozen writes would keep the copy from the step that ends the freeze.
+        // Adjust nothing while frozen. The step could block on the frozen writes, and delay the step that resumes them.
         if device.is_frozen {
             return None;
         }
@@ -198,9 +201,9 @@ impl Keeper {
         None
     }
 
-    /// Whether a sync from this copy must wait. A current copy whose disk has failed must connect to be proven, and a
-    /// sync would read the same bad block again. So it goes on alone first, and the next sync reads its blocks
-    /// beforehand.
+    /// Whether a sync from this copy must be paused. After a disk failure, a current copy must connect to be proven,
+    /// but the sync that follows would read the same bad block again. So the sync is paused, and the copy requests
+    /// `Alone`. Before the next sync, the node reads the blocks itself.
     fn must_pause_sync(&self, sight: Sight<'_>) -> bool {
         let Sight { order, own, device, .. } = sight;
         let is_complete_and_current = own.is_current && device.disk != Disk::Inconsistent;
@@ -210,7 +213,7 @@ impl Keeper {
             return false;
         }
 
-        // The connection proves the copy, but a pause that has begun must last until the copy is alone.
+        // A paused sync stays paused until the copy is alone, even after the connection has proven the copy.
         let is_unproven_after_failure = self.disk_pause != Span::ZERO && !self.notes.is_proven;
         is_unproven_after_failure || device.is_sync_paused
     }
@@ -231,8 +234,8 @@ impl Keeper {
 /// Whether this node is the one to resize the device now.
 fn can_resize(device: &Device) -> bool {
     match device.link {
-        // The secondary resizes a pair. A resize waits for the writes of its own node, for ever if those freeze
-        // meanwhile.
+        // The secondary resizes a pair, because a resize holds a lock that a frozen primary needs to resume. The
+        // primary can still hang if the link breaks just then.
         Link::Connected => device.is_peer_primary && !device.is_verifying,
         Link::Syncing => false,
         Link::StandAlone | Link::Listening => device.is_primary && !device.is_frozen,

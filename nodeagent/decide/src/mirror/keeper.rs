@@ -36,7 +36,8 @@ impl Keeper {
         // A node that has left no longer speaks to the leader, so it follows no order.
         let order = if self.stage == Stage::TakingDown { None } else { order };
         if let Some(order) = order {
-            // An older order may still call this copy current, or the only current one.
+            // Ignore an outdated order. It may wrongly say that this copy is current, or that it is the only current
+            // one.
             if order.version < self.notes.version {
                 return None;
             }
@@ -67,7 +68,7 @@ impl Keeper {
         if self.stage == Stage::TakingDown {
             return Turn { action: take_down(device, is_wanted), ..Turn::default() };
         }
-        // `born` tells the ordered copy from an earlier one on this node, whose files may still be attached.
+        // Compare `born`, because the attached files may belong to an earlier copy on this node.
         if let Some(order) = order
             && let Some(own) = &order.own
             && own.born == self.notes.born
@@ -95,8 +96,8 @@ impl Keeper {
 
     /// Returns the turn of an ordered copy that has no device yet.
     fn attach(&self, now: Moment, order: &MirrorOrder, own: &MirrorCopy) -> Turn {
-        // Files that may have had data are never made anew under the same name. They may only be out of sight, on a
-        // disk that is not mounted, and come back.
+        // Missing files are created only if they have never held data. Other missing files may be on a disk that is not
+        // mounted, and may come back.
         let creates = if own.is_blank {
             Some(Content::Zeros)
         } else if order.is_fresh {
@@ -105,12 +106,12 @@ impl Keeper {
             None
         };
 
-        // So a stale copy that has lost its files asks the log for a new name.
+        // A stale copy that has lost its files asks the log to make it a new copy, whose files have a new name.
         let has_lost_files = self.lost_born == Some(own.born);
         let needs_new_name = has_lost_files && !own.is_current && !order.is_open;
         let ask = needs_new_name.then_some(MirrorAsk::Renew);
 
-        // Once it has that name, the fault of the old files counts neither for the pause nor for the report.
+        // Once the copy has a new name, the fault of its old files no longer delays the attach and is not reported.
         let has_new_name = self.lost_born.is_some_and(|born| born != own.born);
         let is_pause_over = self.fault.as_ref().is_none_or(|(_, next_try)| *next_try <= now);
         let may_attach = (has_new_name || is_pause_over) && !order.awaits_seed;
@@ -119,7 +120,7 @@ impl Keeper {
         Turn { action, state, ask, ..Turn::default() }
     }
 
-    /// Whether `action` may be carried out now, as far as the pause between repetitions goes.
+    /// Whether `action` may run now. Returns false during the pause before a repetition of that action.
     pub(super) fn is_due(&self, action: Action, now: Moment) -> bool {
         match self.paused_step {
             Some((paused, until)) if paused == action => until <= now,
@@ -161,7 +162,7 @@ impl Keeper {
             self.paused_step = Some((action, now + AGAIN));
         }
 
-        // This step gets one try for each version. If it fails, the copy disconnects by force.
+        // `OutdatePeer` is tried once for each version of the order. If it fails, the copy disconnects by force.
         if action == Action::OutdatePeer {
             self.outdate_tried_in = Some(order.version);
         }
@@ -238,8 +239,8 @@ pub(super) fn give_up(device: &Device, is_wanted: bool) -> Option<Action> {
         return Some(Action::Resume);
     }
 
-    // The current copy will never get the writes that are frozen here, or that only this disk takes. So they must
-    // fail, or the container would see writes succeed that are lost.
+    // The current copy will never get writes that are frozen here, nor writes that only this disk takes. Those writes
+    // must fail. Otherwise the container would see them succeed although they are lost.
     let writes_alone = device.disk != Disk::Missing && !device.is_connected();
     if device.is_frozen || writes_alone {
         return Some(Action::FailWrites);

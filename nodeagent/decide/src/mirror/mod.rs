@@ -40,7 +40,7 @@ pub struct Device {
     /// The bytes that its bitmap marks.
     pub out_of_sync: u64,
     pub is_verifying: bool,
-    /// No sync runs, by the order of this node.
+    /// This node has paused syncs.
     pub is_sync_paused: bool,
     pub bytes: u64,
 }
@@ -61,7 +61,7 @@ pub enum Disk {
     /// Detached, or failed.
     #[default]
     Missing,
-    /// That of a peer that is not connected, or one that is being attached.
+    /// The disk belongs to a peer that is not connected, or is still being attached.
     Unknown,
     Inconsistent,
     Outdated,
@@ -85,8 +85,8 @@ pub enum Action {
     Resize {
         is_connected: bool,
     },
-    /// Makes each write to the files durable before it ends. The primary forgets a write before the
-    /// secondary has flushed it (`receive_Barrier` in Linux), and nobody flushes the blocks of a sync.
+    /// Makes each write to the files durable before it completes. This is needed because DRBD's primary forgets a write
+    /// before the secondary has flushed it (`receive_Barrier` in Linux), and DRBD never flushes the blocks of a sync.
     WriteThrough,
     /// Makes a sync durable also on a file system that does not write through.
     Flush,
@@ -98,9 +98,9 @@ pub enum Action {
     Connect {
         discards: bool,
     },
-    /// Disconnects without telling the peer, which would mark one of the copies as outdated.
+    /// Disconnects by force. A negotiated disconnect would mark one of the copies as outdated.
     Disconnect,
-    /// Disconnects likewise. The next connection continues the sync.
+    /// Disconnects by force, as `Disconnect` does. The next connection continues the sync.
     AbortStalledSync,
     /// Marks the peer as outdated and disconnects, so that writes go on without a freeze.
     OutdatePeer,
@@ -110,8 +110,8 @@ pub enum Action {
     Demote,
     /// Lets frozen writes go on.
     Resume,
-    /// Kills the writers and detaches the disk first, so that nobody sees a frozen write succeed. While the disk has
-    /// requests it fails, and leaves the device frozen.
+    /// Makes frozen writes fail: kills the writers, detaches the disk, and only then resumes I/O. While the disk has
+    /// requests in flight, this step returns an error and leaves the device frozen.
     FailWrites,
 }
 
@@ -132,9 +132,10 @@ pub struct Notes {
     pub bytes: u64,
     /// The highest version of any order.
     pub version: u64,
-    /// It has been found up to date since it was attached, whatever DRBD concludes from its metadata.
+    /// The copy is known to have every acknowledged write. DRBD's metadata alone does not prove that.
     pub is_proven: bool,
-    /// The version for which it has asked to be alone or sealed. That request may arrive at any time.
+    /// The version of the order for which the copy has decided to request `Alone` or `Seal`. That request may reach the
+    /// log at any later time.
     pub asked_alone: Option<u64>,
     /// The secret and the addresses with which it listens.
     pub listens_with: (u128, [String; 2]),
@@ -185,7 +186,8 @@ pub struct Keeper {
     outdate_tried_in: Option<u64>,
     /// [`MirrorCopy::born`] of files that are missing or damaged.
     lost_born: Option<u64>,
-    /// It has been primary since the pair was closed. So it has a newer generation in DRBD's metadata than its peer.
+    /// The copy has been primary since the pair was closed. So DRBD's metadata gives it a newer generation than its
+    /// peer.
     has_been_primary: bool,
     /// [`Action::WriteThrough`] has succeeded since it was attached.
     writes_through: bool,
@@ -246,16 +248,16 @@ impl Disk {
     }
 }
 
-/// Whether a node that leaves has nothing more to wait for from the log about this mirror.
+/// Whether a leaving node may stop waiting for the log to close or seal this mirror.
 pub fn is_released(order: &MirrorOrder) -> bool {
     let Some(own) = &order.own else { return true };
-    // The node waits for a closed pair or for a seal, because only those let the log prove a copy after a reboot.
-    // Members that know no seals would let it wait in vain.
+    // The log proves a copy after a reboot only if the pair is closed or the copy is sealed, so the node waits for one
+    // of these. It does not wait if the members are too old to support seals.
     if !order.is_open || own.is_sealed || !order.can_seal {
         return true;
     }
 
-    // The wait is useful only while one of the copies can still send such a request.
+    // The wait is useful only while one of the copies can still request `Alone` or `Seal`.
     let is_peer_usable = order.peer.as_ref().is_some_and(|peer| is_current_and_ready(peer) && !peer.is_sealed);
     let can_peer_request = order.is_peer_up && is_peer_usable;
     let can_own_request = is_current_and_ready(own) && !order.is_held_elsewhere;

@@ -8,7 +8,8 @@ use planted::planted;
 
 use super::{Action, Disk, Keeper, Link, Sight, Stage, link_settings};
 
-/// Time after which a pair that does not connect is closed again, so that its current copy can outlive a reboot.
+/// Time that the only current copy of an open pair waits for its stale peer to connect. It then closes the pair,
+/// because after a reboot in an open pair it would be unproven and could not start without its peer.
 const CONNECTS_WITHIN: Span = Span::seconds(15);
 /// Time for which a sealed copy that nobody needs waits for its peer's node. Machines take different times to boot.
 const BOOTS_WITHIN: Span = Span::seconds(300);
@@ -56,7 +57,7 @@ impl Keeper {
         if device.link != Link::StandAlone {
             return Next::step(Action::Disconnect);
         }
-        // The log has the peer as stale, so it cannot be promoted without the writes that go on now.
+        // Resuming is safe: the log has the peer as stale, so the peer cannot be promoted without these writes.
         if device.is_frozen {
             return Next::step(Action::Resume);
         }
@@ -66,13 +67,14 @@ impl Keeper {
 
         // The remaining steps open the pair, so that the peer can catch up.
         let is_peer_ready = order.peer.as_ref().is_some_and(|peer| can_listen(order, peer));
-        if self.comes_to_rest(sight) || !is_peer_ready {
+        if self.is_idle_at_shutdown(sight) || !is_peer_ready {
             return Next::WAIT;
         }
         if planted!("connects-while-closed") {
             return Next { action: Some(Action::Connect { discards: false }), ask: Some(MirrorAsk::Open) };
         }
-        // In an open pair this copy could not start alone after a reboot. So it asks only once the peer answers.
+        // In an open pair this copy could not start alone after a reboot. So it requests `Open` only after the peer's
+        // port has answered.
         if self.peer_reached_in == Some(order.version) {
             Next::request(MirrorAsk::Open)
         } else {
@@ -83,20 +85,22 @@ impl Keeper {
     /// Whether the current copy of a closed pair is to become primary.
     fn must_promote_alone(&self, sight: Sight<'_>) -> bool {
         let Sight { order, own, device, is_wanted, .. } = sight;
-        // An unproven copy may lack acknowledged writes, and the files of a blank one may still be made anew.
+        // An unproven copy may lack acknowledged writes. A blank copy could lose new writes, because its files may
+        // still be created anew.
         let is_safe_to_write = self.notes.is_proven && !own.is_blank;
         if device.is_primary || !is_safe_to_write || order.is_held_elsewhere {
             return false;
         }
 
-        // A copy that is left alone is promoted once even if nobody wants it, which gives it a new generation in DRBD.
-        // A peer that has crashed as primary would otherwise be the source of the sync.
+        // After the pair closes, the current copy is promoted once even if nobody wants it. That gives it a new
+        // generation in DRBD. Otherwise a peer that has crashed as primary would become the source of the sync.
         let needs_new_generation = !self.has_been_primary && order.peer.is_some();
         is_wanted || needs_new_generation
     }
 
-    /// Whether nobody uses the volume, and the copy is to be left so that it can start alone after a reboot.
-    fn comes_to_rest(&self, sight: Sight<'_>) -> bool {
+    /// Whether the node or the cluster shuts down and nobody uses the volume. The copy should then be sealed or its
+    /// pair closed, so that it can start alone after a reboot.
+    fn is_idle_at_shutdown(&self, sight: Sight<'_>) -> bool {
         let Sight { order, device, is_wanted, .. } = sight;
         let is_shutting_down = order.seals || self.stage == Stage::Leaving;
         let is_used = is_wanted || device.is_primary || device.is_peer_primary;
@@ -106,17 +110,19 @@ impl Keeper {
     /// Returns the next step of a current copy while the copies may be connected.
     fn next_in_open_pair(&mut self, sight: Sight<'_>) -> Next {
         let Sight { order, own, .. } = sight;
-        // An unproven copy may have missed writes while its disk had failed. And a copy whose volume is held by the
-        // other node would make the holder's copy stale. Neither may become the only current one.
+        // A copy may become the only current one on two conditions. It must be proven, because it could otherwise have
+        // missed writes while its disk had failed. And the other node must not hold the volume, because the holder's
+        // copy would become stale.
         let is_proven = self.notes.is_proven || planted!("unproven-copy-goes-on-alone");
         let may_be_alone = is_proven && !order.is_held_elsewhere;
-        let wants_to_part = may_be_alone && (self.comes_to_rest(sight) || self.needs_to_be_alone(sight));
-        if wants_to_part {
+        let wants_to_disconnect = may_be_alone && (self.is_idle_at_shutdown(sight) || self.needs_to_be_alone(sight));
+        if wants_to_disconnect {
             self.notes.asked_alone = Some(order.version);
         }
 
-        // The log may grant that request at any time until the version changes. From then on it trusts this copy
-        // without a comparison, as it trusts a sealed one. So neither may be connected, where it could miss writes.
+        // Until the version changes, the log may grant a request for `Alone` or `Seal` at any time. The log then trusts
+        // this copy without a comparison. So a copy that is sealed or has such a request pending must stay
+        // disconnected: while connected, it could miss writes if its disk failed.
         let has_pending_request = self.notes.asked_alone == Some(order.version);
         let must_stay_apart = has_pending_request || (own.is_sealed && !planted!("sealed-copy-connects"));
         if !must_stay_apart {
@@ -129,7 +135,7 @@ impl Keeper {
         if let Some(action) = self.step_apart(sight) {
             return Next::step(action);
         }
-        self.request_while_apart(sight, may_be_alone, wants_to_part)
+        self.request_while_apart(sight, may_be_alone, wants_to_disconnect)
     }
 
     /// Returns the step that disconnects a copy, or `None` if it is disconnected.
@@ -151,21 +157,22 @@ impl Keeper {
     }
 
     /// Returns the request of a current copy that has disconnected in an open pair.
-    fn request_while_apart(&self, sight: Sight<'_>, may_be_alone: bool, wants_to_part: bool) -> Next {
+    fn request_while_apart(&self, sight: Sight<'_>, may_be_alone: bool, wants_to_disconnect: bool) -> Next {
         let Sight { order, own, .. } = sight;
         // Nobody writes, so a seal suffices. Unlike `Alone`, it leaves the peer current.
-        if may_be_alone && self.comes_to_rest(sight) && is_peer_current(order) {
+        if may_be_alone && self.is_idle_at_shutdown(sight) && is_peer_current(order) {
             return if own.is_sealed { Next::WAIT } else { Next::request(MirrorAsk::Seal) };
         }
-        // `Open` ends the seal, and with it the proof. So a sealed copy keeps it until the peer is there to compare.
-        if own.is_sealed && !wants_to_part {
+        // `Open` ends the seal, and the copy would then be unproven after a reboot. So it stays sealed until the peer's
+        // node is up.
+        if own.is_sealed && !wants_to_disconnect {
             return if order.is_peer_up { Next::request(MirrorAsk::Open) } else { Next::WAIT };
         }
         if may_be_alone {
             return Next::request(MirrorAsk::Alone);
         }
-        // The copy may no longer be alone, but its earlier request may still arrive. `Open` brings a new version,
-        // which makes that request void.
+        // The copy has lost the right to be alone, but its earlier request may still reach the log. `Open` raises the
+        // version, which makes that request void.
         Next::request(MirrorAsk::Open)
     }
 
@@ -177,14 +184,15 @@ impl Keeper {
         if is_wanted && !device.is_primary && may_promote {
             return Some(Action::Promote { is_alone: false });
         }
-        // A connection would end the freeze without the log's consent.
+        // Begin no connection while frozen, since it would end the freeze. If the device already listens, only the new
+        // secret after the peer's `Alone` keeps it from connecting.
         if device.is_frozen {
             return None;
         }
 
-        // A sync ends on its target first. A primary that has not heard of that end does not freeze when the link
-        // breaks, and would write on without a copy that the log has as current. So an unproven copy, which may become
-        // the target of a sync, does not connect while the other node holds the volume.
+        // An unproven copy does not connect while the other node holds the volume, because it could become the target
+        // of a sync. The target finishes a sync before the primary learns of that. If the link broke in between, the
+        // primary would not freeze. It would write on alone while the log has this copy as current.
         let may_become_target_of_primary = !self.notes.is_proven && order.is_held_elsewhere;
         if may_become_target_of_primary && device.link == Link::StandAlone {
             return None;
@@ -208,7 +216,7 @@ impl Keeper {
     /// Whether a copy that is not connected should go on alone, and no longer wait for the connection.
     fn must_stop_waiting_for_peer(&self, sight: Sight<'_>, peer: &MirrorCopy) -> bool {
         let Sight { now, order, own, device, is_wanted } = sight;
-        // Frozen writes go on only in a closed pair.
+        // The agent may resume frozen writes only in a closed pair.
         if device.is_frozen {
             return true;
         }
@@ -228,7 +236,8 @@ impl Keeper {
         if !can_listen(order, peer) && !may_peer_be_booting {
             return true;
         }
-        // The only current copy cannot outlive a reboot in an open pair, so it does not wait long for a stale peer.
+        // After a reboot in an open pair, the only current copy is unproven and cannot start without its peer. So it
+        // does not wait long for a stale peer.
         !peer.is_current && waited >= CONNECTS_WITHIN
     }
 
@@ -253,8 +262,8 @@ impl Keeper {
         None
     }
 
-    /// DRBD has no time limit for a sync. Its source waits for ever if the notice of the end overtakes the last
-    /// acknowledgment (`receive_state` in Linux).
+    /// Whether a sync has made no progress for too long. DRBD itself has no time limit: the source waits for ever if
+    /// the message that the sync has ended overtakes the last acknowledgement (`receive_state` in Linux).
     fn has_sync_stalled(&self, now: Moment) -> bool {
         let Some((_, progressed_at)) = self.sync_progress else { return false };
         now.since(progressed_at) >= self.stall_limit()
@@ -268,19 +277,20 @@ fn must_leave_connected_peer(sight: Sight<'_>, peer: &MirrorCopy) -> bool {
     if device.peer_disk == Disk::Missing {
         return true;
     }
-    // The sync was paused because this disk has failed before. It is prepared anew in a closed pair.
+    // `must_pause_sync` has paused the sync after a failure of this disk. The next sync is prepared in a closed pair.
     if device.is_sync_paused && device.link == Link::Syncing {
         return true;
     }
-    // DRBD skips the sync if its handshake after a missed end is interrupted (rules 34 and 40 of
-    // `drbd_uuid_compare`). A copy that is left alone gets a new generation, which brings the sync about.
+    // DRBD can skip a sync: this happens if one side missed the end of the previous sync, and the next handshake is
+    // interrupted (rules 34 and 40 of `drbd_uuid_compare`). Going on alone gives this copy a new generation, which
+    // forces the sync.
     let has_skipped_sync = !peer.is_current && device.is_equal() && device.out_of_sync > 0;
     if has_skipped_sync {
         return true;
     }
 
-    // The other reasons count only for the copy that writes. A peer that is behind must not stay current in the log,
-    // and one that is still primary keeps this copy from being promoted.
+    // The remaining two reasons apply only to a copy that is in use. A peer that is behind must not stay current in the
+    // log. A peer that is still primary keeps this copy from being promoted.
     let is_in_use = device.is_primary || is_wanted;
     let is_current_peer_behind = peer.is_current && device.peer_disk != Disk::UpToDate;
     is_in_use && (is_current_peer_behind || device.is_peer_primary)
