@@ -53,7 +53,8 @@ impl Leadership {
             }
             ToLeader::Holding { revision, missing, .. } => session.acknowledged(draft.state, revision, &missing),
 
-            // The other messages count only from the incarnation that is up. An earlier one describes the past.
+            // Ignore the remaining messages unless they come from the node's current incarnation, and that incarnation
+            // is up. Messages of an earlier incarnation are outdated.
             ToLeader::Report { incarnation, .. }
             | ToLeader::TermsInForce { incarnation, .. }
             | ToLeader::Finds { incarnation, .. }
@@ -72,14 +73,14 @@ impl Leadership {
 
     /// Proposes the registration, or tells the agent that its previous incarnation must be fenced first.
     fn register(&mut self, link: Link, node: &Node, registration: Registration, draft: &mut Draft<'_>) {
-        // The session has proven the secret of this node only.
+        // The session was authenticated with this node's secret, so it may not register another node.
         if registration.node != node.id {
             draft.effects.push(Effect::DropAgent { link });
             return;
         }
         let current = node.health.incarnation();
         match node.health {
-            // Another boot id does not prove a reboot: the machine may be a copy whose original still runs the
+            // A new boot id does not prove a reboot: the machine may be a clone whose original still runs the
             // containers. So the old incarnation is fenced like any other *(a6)*.
             Health::Up { boot, .. } if boot != registration.boot && registration.ends == current => {
                 self.fence_for_reboot(draft, node.id, current, registration.boot);
@@ -127,7 +128,7 @@ impl Leadership {
         }
     }
 
-    /// Takes the node's own report that `incarnation` is over.
+    /// Handles the node's own report that `incarnation` has ended.
     fn incarnation_ended(
         &mut self,
         link: Link,
@@ -136,9 +137,9 @@ impl Leadership {
         proof: Proof,
         draft: &mut Draft<'_>,
     ) {
-        // A node can prove these two about its own end. Other proofs must come from elsewhere.
-        let can_node_prove_it = matches!(proof, Proof::Left | Proof::Guard);
-        if can_node_prove_it && is_proof_needed(draft.state, node, incarnation, &proof) {
+        // A node may supply only these two kinds of proof about itself. All other kinds must come from elsewhere.
+        let may_node_supply_proof = matches!(proof, Proof::Left | Proof::Guard);
+        if may_node_supply_proof && is_proof_needed(draft.state, node, incarnation, &proof) {
             let command = Command::RecordFenced { node: node.id, incarnation, proof };
             draft.propose_once(&mut self.pending_keys, Pending::Receipt(node.id, incarnation), command);
         } else if is_end_recorded(&node.health, incarnation) {
@@ -163,8 +164,8 @@ fn speaking_incarnation(message: &ToLeader) -> Option<Incarnation> {
     }
 }
 
-/// Whether the registration can end an open fencing: it shows that the containers of the old incarnation are gone
-/// *(b10)* or frozen *(p2)*. Only an agent in the same boot can know that.
+/// Whether the registration can end an open fencing. For that it must show that the containers of the old incarnation
+/// are gone *(b10)* or frozen *(p2)*. Only an agent in the same boot can know that.
 fn accounts_for_old_incarnation(registration: &Registration, old_boot: BootId) -> bool {
     let is_same_boot = registration.boot == old_boot;
     let are_containers_gone_or_frozen = registration.empty || !registration.paused.is_empty();
@@ -174,13 +175,14 @@ fn accounts_for_old_incarnation(registration: &Registration, old_boot: BootId) -
 /// Whether the state still waits for `proof` of the end of `incarnation`.
 fn is_proof_needed(state: &State, node: &Node, incarnation: Incarnation, proof: &Proof) -> bool {
     match node.health {
-        // The recorded proof may have left `keep` containers, which only a proof about the whole node frees.
+        // The node is fenced already, but its `keep` containers, which run on without a lease, may still wait for a
+        // proof. Only a proof that covers the whole node releases them.
         Health::Fenced { .. } => proof.scope() == ReceiptScope::Node && awaits_receipt(state, node.id, incarnation),
         _ => node.health.incarnation() == incarnation,
     }
 }
 
-/// Whether the incarnation has its proof, or a later one exists.
+/// Whether the state knows that `incarnation` has ended: its fencing is complete, or the node has a later incarnation.
 fn is_end_recorded(health: &Health, incarnation: Incarnation) -> bool {
     match health {
         Health::Fenced { receipt } => incarnation <= receipt.incarnation,
@@ -188,14 +190,15 @@ fn is_end_recorded(health: &Health, incarnation: Incarnation) -> bool {
     }
 }
 
-/// Proposes the fencing class that the node reports, if the state would take it.
+/// Proposes the fencing class that the node reports, if that would change the state.
 fn propose_class(node: &Node, incarnation: Incarnation, class: FencingClass, reason: Arc<str>, draft: &mut Draft<'_>) {
     if node.health.incarnation() != incarnation {
         return;
     }
     let changes_state = match node.health {
         Health::Up { .. } => class != node.class(),
-        // During fencing the class can only fall, because a later self-test proves nothing about an overdue kill.
+        // During fencing the class may only be lowered. A self-test that passes now does not prove that the containers
+        // were killed when the lease ended.
         Health::Fencing { .. } => class < node.class(),
         Health::Joined | Health::Fenced { .. } => false,
     };

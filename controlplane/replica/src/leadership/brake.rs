@@ -1,7 +1,8 @@
-//! The brake: when many nodes fall silent at once, the network is the likelier cause, and no node is fenced on time
-//! alone.
-//! This module proposes `TripBrake` and `ReleaseBrake`. Times since the trip are known to the leader only. A new leader
-//! counts from its own beginning, so a change of leader can make the brake last longer, but not shorter. See
+//! The brake. When many nodes fall silent at once, a network fault is the likelier cause. While the brake is on, no
+//! node is fenced for silence alone.
+//!
+//! This module proposes `TripBrake` and `ReleaseBrake`. Only the leader knows how long the brake has been on. A new
+//! leader restarts that count, so a change of leader can make the brake last longer, but not shorter. See
 //! docs/reference/guarantees.md.
 
 use std::collections::BTreeSet;
@@ -13,7 +14,8 @@ use planted::planted;
 use super::silence::Silence;
 use super::{Draft, Pending};
 
-/// Leases for which the brake stays on after enough nodes are back, so that the last ones can follow.
+/// After enough nodes are back, the brake stays on for this many lease durations, so that the remaining nodes can
+/// return too.
 const CALM_LEASES: u64 = 4;
 
 #[derive(Default)]
@@ -43,8 +45,8 @@ impl BrakeWatch {
     fn update_silent_nodes(&mut self, draft: &Draft<'_>, silence: &Silence) {
         let two_heartbeats = draft.state.settings().terms.heartbeat * 2;
         let mut silent: BTreeSet<NodeId> = silence.older_than(two_heartbeats).map(|silent| silent.node).collect();
-        // A node is no longer suspect once its fencing has begun. If it then ceased to count, nodes that fall silent
-        // shortly after each other could all be fenced without tripping the brake *(14)*.
+        // Nodes that are being fenced for silence are no longer suspects, but must still be counted. Otherwise nodes
+        // that fall silent shortly after each other could all be fenced without tripping the brake *(14)*.
         silent.extend(being_fenced_for_silence(draft.state));
 
         let has_new_silence = !silent.is_subset(&self.silent);
@@ -95,15 +97,15 @@ impl BrakeWatch {
         self.calm_since = None;
     }
 
-    /// Whether this leader has had the time to hear from all voters which nodes are silent. A leader that acts on the
-    /// first report never sees how many there are *(14)*.
+    /// Whether this leader has had the time to hear from all voters which nodes are silent. If it fenced at the first
+    /// report, it could miss that many nodes are silent *(14)*.
     pub fn has_watched_long_enough(&self, draft: &Draft<'_>) -> bool {
         let two_heartbeats = draft.state.settings().terms.heartbeat * 2;
         self.watching_since.is_some_and(|since| draft.now.since(since) >= two_heartbeats)
     }
 
-    /// Whether enough nodes have fallen silent together. Silence that has outlasted an earlier brake does not trip it
-    /// again.
+    /// Whether enough nodes have fallen silent together to trip the brake. After a release, the brake trips again only
+    /// when a further node falls silent.
     pub fn should_trip(&self, draft: &Draft<'_>) -> bool {
         let brake = draft.state.settings().brake;
         if !brake.enabled || planted!("brake-never-trips") {
@@ -116,7 +118,7 @@ impl BrakeWatch {
     fn are_many_silent(&self, state: &State) -> bool {
         let brake = state.settings().brake;
         let silent = self.silent.len() as u64;
-        // This check comes first because it is cheap: most of the time no node is silent, and there are many to count.
+        // Check the minimum first, because `count_nodes` scans all nodes, and most of the time no node is silent.
         if silent < u64::from(brake.nodes_min) {
             return false;
         }
@@ -139,6 +141,7 @@ fn being_fenced_for_silence(state: &State) -> impl Iterator<Item = NodeId> {
 
 fn still_counts_as_silent(node: &Node) -> bool {
     let is_for_silence = matches!(node.health, Health::Fencing { cause: FenceCause::Silence, .. });
-    // The fencing of a node of class F0 stays open until an operator acts, so it says nothing about the present.
+    // A node of class F0 cannot be fenced by waiting, so its fencing stays open until an operator acts. Its silence may
+    // be long past, and is not counted.
     is_for_silence && node.class().lease_proves_end()
 }

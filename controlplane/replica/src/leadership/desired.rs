@@ -41,7 +41,8 @@ pub fn orders_for(
     (orders, specs)
 }
 
-/// Whether the container is a system with a network. Its node needs the addresses of all nodes, to forbid it their use.
+/// Whether the container is a system container with a network interface. Such a container could give itself the address
+/// of a node. To block that, its node needs the addresses of all nodes.
 fn could_claim_node_address(wanted: &WantedSpec) -> bool {
     wanted.spec.privileges == Privileges::System && !wanted.interfaces.is_empty()
 }
@@ -50,7 +51,7 @@ fn could_claim_node_address(wanted: &WantedSpec) -> bool {
 fn desired_items(state: &State, node: NodeId, incarnation: Incarnation) -> (Vec<DesiredItem>, Specs) {
     let mut items = Vec::new();
     let mut specs = Vec::new();
-    // This takes a scan of all nodes, so it is computed at most once, and only if a container needs it.
+    // Caches `pauses::takeovers_shut_out`, which scans all nodes. It is computed only if a container needs it.
     let mut takeovers_shut_out = None;
 
     for (container, claim) in state.claims(node) {
@@ -60,13 +61,14 @@ fn desired_items(state: &State, node: NodeId, incarnation: Incarnation) -> (Vec<
             Claim::Target => wanted_of_target(assignment, incarnation),
         };
         let Some(mut wanted) = wanted else { continue };
-        // The node hears of a stop only when the connections to the container's services have had their time.
+        // Hold back the order to stop while the connections to the container's services are draining.
         if wanted == Wanted::Stop && services::is_draining(state, container) {
             wanted = Wanted::Run;
         }
 
-        // A frozen container keeps its mounts. It is stopped instead, unless its node can pause it and its pending
-        // writes cannot reach the files of a successor *(p1)*.
+        // A paused container keeps its mounts, and may have pending writes. So `Pause` is allowed only if the node can
+        // pause the container, and a takeover keeps those writes from reaching the successor's files. Otherwise the
+        // container gets `Stop` *(p1)*.
         let mut on_quorum_loss = assignment.on_quorum_loss;
         if on_quorum_loss == OnQuorumLoss::Pause {
             let may_pause = pauses::obstacle(state, claim.spec(container), node).is_none()
@@ -87,14 +89,15 @@ fn desired_items(state: &State, node: NodeId, incarnation: Incarnation) -> (Vec<
 
 /// Returns the order for the node to which a container is assigned; `None` if `incarnation` must not have it.
 fn wanted_of_owner(assignment: &Assignment, incarnation: Incarnation) -> Option<Wanted> {
-    // The container may still run under the incarnation to which it is assigned. Another one could start a second copy.
+    // The container may still run under the incarnation to which it is assigned. If another incarnation got the order,
+    // the container could run twice.
     if assignment.incarnation != incarnation {
         return None;
     }
     match assignment.order {
         Order::Run | Order::Prepare { .. } => Some(Wanted::Run),
-        // In a live migration the spec tells the source to send the memory. The source kills the container only when
-        // the target has that.
+        // In a live migration the source keeps running, and the spec tells it to send the container's memory. The
+        // source kills the container only when the target has received all of the memory.
         Order::Handoff { .. } if assignment.leaving().is_some() => Some(Wanted::Run),
         Order::Stop { .. } | Order::Handoff { .. } | Order::Blocked { .. } => Some(Wanted::Stop),
         Order::Job => Some(Wanted::Job),

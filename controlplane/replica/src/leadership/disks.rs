@@ -1,6 +1,6 @@
-//! The leader's part in shared disks: turns the reports of nodes into commands, and acts when a holder does not let go.
-//! If its storage is lost on its node, the node is fenced; otherwise an alarm is raised. The times are known to the
-//! leader only; a new leader counts from its own beginning.
+//! The leader's part in shared disks. Turns the reports of nodes into commands, and acts when a container does not
+//! release a disk in time. If the container's node has lost the storage, the node is fenced; otherwise an alarm is
+//! raised. Only the leader keeps the timers, so a new leader restarts them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,8 @@ use cluster::{
 use super::handovers::{Remedy, choose_remedy, fence_for_overdue_stop};
 use super::{Draft, Pending};
 
-/// Time beyond a container's stop grace in which its node kills the users of a disk, then the container, and reports.
+/// Time allowed for releasing a disk, in addition to the container's stop grace. In this time the node kills the
+/// processes that use the disk, then the container, and reports the result.
 pub const RELEASE_BUDGET: Span = Span::seconds(30);
 
 #[derive(Default)]
@@ -76,14 +77,14 @@ fn escalate_release(
     }
 }
 
-/// Whether an entry without an event may change the plan for a disk: a member has become ready, or a node sees a
-/// device.
-pub fn are_concerned(state: &State, outcome: &Outcome) -> bool {
+/// Whether an applied entry may change the plan for a shared disk, even if it has no event. For example, a container
+/// that shares the disk has become ready, or a node has found a device.
+pub fn may_change_disk_plan(state: &State, outcome: &Outcome) -> bool {
     let is_about_disk_or_node = matches!(outcome, Ok(Done::Disk(_) | Done::Node(_)));
     is_about_disk_or_node && state.disks().next().is_some()
 }
 
-/// Returns the nodes on which the members of a disk run.
+/// Returns the nodes of the containers that share `disk`.
 pub fn nodes_of(state: &State, disk: &Name) -> Vec<NodeId> {
     let assignments = state.disk_members(disk).filter_map(|member| member.assignment());
     assignments.map(|assignment| assignment.node).collect()

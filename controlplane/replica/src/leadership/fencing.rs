@@ -1,7 +1,8 @@
 //! Begins the fencing of a node when a majority reports its silence, and finishes every open fencing, whichever leader
 //! began it *(2)*.
-//! Proposes `BeginFencing` and `RecordFenced`. Answers of voters and waits are known to the leader only. A new leader,
-//! or one whose clock stood still, asks and waits again. See docs/reference/guarantees.md.
+//!
+//! Proposes `BeginFencing` and `RecordFenced`. The voters' answers and the timers are kept only in the leader's memory.
+//! A new leader, or a leader that has stalled, asks and waits again. See docs/reference/guarantees.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,12 +26,13 @@ pub struct Duty {
     round: u64,
     started_at: Moment,
     asked_at: Option<Moment>,
-    /// Keyed by voter: when the last lease that it may have helped to grant is over, by this member's clock.
+    /// For each voter, the end of the last lease that the voter may have helped to grant, by this member's clock.
     lease_ends: BTreeMap<MemberId, Moment>,
     barrier: Option<Barrier>,
 }
 
-/// An entry of the own term that was appended after the fencing was applied. A full W is waited from its commit *(a1)*.
+/// A log entry that this leader appends after the fencing is applied. Once the barrier is applied, the leader waits for
+/// [`full_wait`] before it proposes the proof *(a1)*.
 struct Barrier {
     /// The log index of the membership under which it was proposed.
     membership_index: u64,
@@ -55,10 +57,7 @@ impl Leadership {
         let reason_for_all = self.reason_to_spare_all(draft);
         let majority_back_for = self.returns.time_since_majority_returned(draft, &self.silence);
         for silent in silent_nodes {
-            let reason = match reason_for_all {
-                Some(reason) => Some(reason),
-                None => self.reason_to_spare_node(draft, &silent, majority_back_for),
-            };
+            let reason = reason_for_all.or_else(|| self.reason_to_spare_node(draft, &silent, majority_back_for));
             self.silence.hold_back(silent.node, reason);
             if reason.is_none() {
                 self.fence_for_silence(draft, silent.node, silent.incarnation);
@@ -66,7 +65,7 @@ impl Leadership {
         }
     }
 
-    /// Returns why no fencing may begin on time alone now.
+    /// Returns the reason why no node may be fenced for silence now, if there is one.
     fn reason_to_spare_all(&self, draft: &Draft<'_>) -> Option<&'static str> {
         let membership = draft.tail.newest_membership();
         let mut voter_count = membership.voters.len();
@@ -80,7 +79,7 @@ impl Leadership {
         if draft.tail.has_unapplied_change() {
             return Some("a membership change is not applied yet");
         }
-        // The brake holds as soon as it is due, because the proposal that trips it takes time and can be lost.
+        // Respect the brake as soon as it should trip, because the `TripBrake` proposal takes time and can be lost.
         if draft.state.brake() != Brake::Off || self.brake.should_trip(draft) {
             return Some("the brake is on: too many nodes fell silent together");
         }
@@ -90,7 +89,7 @@ impl Leadership {
         None
     }
 
-    /// Returns why the silence of this node is no evidence against it yet.
+    /// Returns the reason why this node must not be fenced for its silence yet, if there is one.
     fn reason_to_spare_node(
         &self,
         draft: &Draft<'_>,
@@ -121,8 +120,8 @@ impl Leadership {
         }
     }
 
-    /// Proposes `NotePowerCut` if the node went down together with the members. Call it after proposing `BeginFencing`,
-    /// which blames a container that was started on the node lately: no container is the cause of a power cut.
+    /// Proposes `NotePowerCut` if the node went down together with the members. Call it after proposing `BeginFencing`.
+    /// That command blames a container that was recently started on the node, which is wrong after a power cut.
     pub(super) fn note_power_cut(&self, draft: &mut Draft<'_>, node: NodeId, incarnation: Incarnation) {
         let is_command_supported = draft.state.has_level(cluster::level::READINESS);
         let has_containers = draft.state.claim_count(node) > 0;
@@ -157,8 +156,9 @@ impl Leadership {
         let term = draft.tail.term(index).unwrap_or(0);
         self.duties.insert(node, Duty::new(draft.now, incarnation, LogPoint { index, term }));
 
-        // After a recovery the node may serve an earlier generation, in a boot that this state does not know. A fence
-        // method confirms only the end of the known boot, which would prove nothing.
+        // After a recovery the node may still work for an earlier generation of the cluster, in a boot that this state
+        // does not know. A fence method confirms only that the known boot has ended, so none is started for such a
+        // node.
         let may_serve_elsewhere = draft.state.node(node).is_some_and(|node| node.may_serve_elsewhere());
         if !may_serve_elsewhere {
             draft.effects.push(Effect::Fence { node, incarnation });
@@ -182,8 +182,8 @@ impl Leadership {
             return;
         }
 
-        // The containers of a node of class F0, or of one that may serve an earlier generation, can outlive every lease
-        // that is known here.
+        // Waiting proves nothing for a node of class F0, or for a node that may work for an earlier generation of the
+        // cluster. Its containers can outlive every lease that this leader knows of.
         let does_time_prove_end = draft.state.node(node).is_some_and(|node| node.lease_proves_end());
         if !does_time_prove_end {
             return;
@@ -204,20 +204,20 @@ impl Leadership {
         draft.propose_once(&mut self.pending_keys, receipt, Command::RecordFenced { node, incarnation, proof });
     }
 
-    /// A fence method succeeded for exactly this incarnation, whose fencing is open.
+    /// Records that a fence method succeeded for this incarnation, whose fencing is still open.
     pub fn confirmed(&mut self, node: NodeId, incarnation: Incarnation, proof: Proof) {
         self.confirmed.insert((node, incarnation), proof);
     }
 
-    /// A fence method succeeded after the end of the lease was proven. Containers that keep running without a lease
-    /// still wait for this proof.
+    /// Handles a fence method that succeeded after the node was already fenced by the end of its lease. Proposes the
+    /// proof if `keep` containers, which run on without a lease, still wait for it.
     pub fn confirmed_late(&mut self, node: NodeId, incarnation: Incarnation, proof: Proof, draft: &mut Draft<'_>) {
         if self.settled && awaits_receipt(draft.state, node, incarnation) {
             draft.propose(Command::RecordFenced { node, incarnation, proof });
         }
     }
 
-    /// A voter reports for how long the last lease that it may have helped to grant can still be valid.
+    /// Records a voter's answer: the time for which the last lease that it may have helped to grant can still be valid.
     pub fn remaining(
         &mut self,
         now: Moment,
@@ -237,15 +237,15 @@ impl Leadership {
         let drift_ppm = if planted!("drift-forgotten") { 0 } else { drift_ppm };
         let lease_end = now + with_drift(remaining, drift_ppm);
 
-        // A voter answers only after it has begun to refuse the node. So each of its answers is a safe bound, and the
-        // earliest is the most accurate.
+        // A voter answers only after it has stopped renewing the node's lease. So each of its answers is a safe upper
+        // bound for the end of the lease, and the earliest end can be kept.
         let known_end = duty.lease_ends.entry(from).or_insert(lease_end);
         *known_end = lease_end.min(*known_end);
     }
 }
 
-/// Returns the silence after which a node is fenced: the longest lease that it may still hold. Fencing sooner would end
-/// the containers of an agent that has crashed and can still return within its lease *(13)*.
+/// Returns how long a node must be silent before it is fenced: the duration of the longest lease that it may hold. A
+/// crashed agent can return within its lease, and fencing sooner would end its containers needlessly *(13)*.
 fn silence_limit(state: &State) -> Span {
     let settings = state.settings();
     if planted!("fencing-at-suspicion") {
@@ -289,7 +289,8 @@ impl Duty {
         Duty {
             incarnation,
             fencing,
-            // The moment distinguishes the questions of this duty from those of one that was given up after a stall.
+            // The start time serves as the round number. It differs from the round of an earlier duty that was given up
+            // after a stall.
             round: now.0,
             started_at: now,
             asked_at: None,
@@ -322,8 +323,8 @@ impl Duty {
         });
     }
 
-    /// Returns the voters whose leases to the node are all over, if they are a majority. Every lease was acknowledged
-    /// by a majority too, and two majorities of one membership overlap, so the node then has no lease left.
+    /// Returns the voters whose leases to the node have all ended, if these voters are a majority. The node then has no
+    /// lease left: each lease needs a majority too, and any two majorities of one membership share a voter.
     fn majority_with_leases_over(&self, draft: &Draft<'_>) -> Option<Arc<[MemberId]>> {
         let membership = draft.tail.newest_membership();
         if !membership.majority(|voter| self.are_leases_over(voter, draft.now)) {
@@ -354,8 +355,8 @@ impl Duty {
         if self.current_barrier(draft).is_some() {
             return;
         }
-        // While an earlier barrier is under way, none is proposed or recorded. Its commit would be mistaken for that of
-        // the new one, and the wait would begin too early.
+        // Record the barrier only if it was really proposed, which is not the case while an earlier barrier is under
+        // way. Otherwise the commit of the earlier barrier would start the wait too early.
         let is_proposed = draft.propose_once(pending, Pending::Barrier(node), Command::Settle);
         if is_proposed {
             let membership_index = draft.tail.newest_membership().index;
@@ -386,7 +387,8 @@ impl Duty {
     }
 }
 
-/// Returns a full W: the time by this member's clock after which any lease that was granted before is over.
+/// Returns the time, by this member's clock, after which every lease that was granted before has ended. The design
+/// documents call this "a full W".
 fn full_wait(state: &State) -> Span {
     let settings = state.settings();
     with_drift(settings.longest_wait(), settings.terms.drift_ppm)

@@ -1,7 +1,8 @@
-//! Ends handovers that take too long: aborts them before `Handoff`, and marks them as blocked after it *(b14)*. If a
-//! container is moved because its storage is lost on the node, the node is fenced instead. Plain stops have the same
-//! time limit.
-//! The times are known to the leader only; a new leader counts from its own beginning.
+//! Acts on handovers and stops that take too long. A handover that is late in `Prepare` is aborted. A handover that is
+//! late in `Handoff` is marked as blocked *(b14)*, or its source node is fenced if that node has lost the container's
+//! storage. A plain stop has the same time limit as a handoff.
+//!
+//! Only the leader keeps the timers, so a new leader restarts them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,8 @@ use super::{Draft, Pending};
 
 /// Time from `Prepare` until the target must be ready. Templates and storage are there already, so this is generous.
 const PREPARE_BUDGET: Span = Span::seconds(30);
-/// Time for killing and reporting, beyond the container's stop grace and the budget, before an alarm is raised.
+/// Time for the node to kill a container and report that. It is added to the stop grace and to the setting
+/// `handover_budget`.
 const REPORT_BUDGET: Span = Span::seconds(5);
 
 #[derive(Default)]
@@ -49,7 +51,7 @@ enum Phase {
 pub enum Remedy {
     /// The container hangs on a lost storage, and ends only with its node.
     FenceNode(NodeId, Incarnation),
-    /// Its node should be fenced, but another node comes first.
+    /// The container's node should be fenced, but another node is being fenced first.
     Wait,
     /// The leader cannot end the container, so an operator must be told.
     Alarm,
@@ -116,7 +118,8 @@ impl Overdue {
             }
             self.late_stops.push(container.id);
 
-            // Fencing also hits the healthy containers of the node, so it is used only if this one holds up its group.
+            // Fencing also ends the healthy containers of the node. So it is used only if the late container keeps its
+            // group from moving.
             if is_group_moving_away(state, container, assignment)
                 && let Remedy::FenceNode(node, incarnation) = choose_remedy(state, pending, container, assignment)
             {
@@ -143,7 +146,7 @@ fn timed_phase(state: &State, container: &Container, assignment: &Assignment) ->
                 return None;
             }
             let mut budget = stop_budget(state, container);
-            // A live migration that fails may go on by restart, so it needs the time for both.
+            // A failed live migration may fall back to a restart, so the budget covers both.
             if assignment.live.is_some() {
                 budget = budget + pre_copy_max(state, container) + pause_max(state, container);
             }
@@ -204,7 +207,7 @@ fn is_incarnation_up(state: &State, assignment: &Assignment) -> bool {
     state.node(assignment.node).is_some_and(|node| node.up() == Some(assignment.incarnation))
 }
 
-/// Whether `container` has a group with further members, and that group is bound for another node.
+/// Whether `container` is in a group with other containers, and that group is to run on another node.
 fn is_group_moving_away(state: &State, container: &Container, assignment: &Assignment) -> bool {
     let Some(group) = state.shared_group_of(container) else { return false };
     group.node.is_some_and(|group_node| group_node != assignment.node)
@@ -217,7 +220,7 @@ pub fn choose_remedy(
     container: &Container,
     assignment: &Assignment,
 ) -> Remedy {
-    if !would_fencing_end_it(state, assignment) || !has_lost_storage(state, container, assignment.node) {
+    if !would_fencing_end_container(state, assignment) || !has_lost_storage(state, container, assignment.node) {
         return Remedy::Alarm;
     }
 
@@ -227,7 +230,7 @@ pub fn choose_remedy(
         if other.id == assignment.node || !is_fencing_for_stop(other) {
             continue;
         }
-        // Nobody knows how long an operator takes, so an alarm is better than a wait.
+        // The other fencing waits for an operator, which may take any time. So raise an alarm instead of waiting.
         if other.awaits_operator() {
             return Remedy::Alarm;
         }
@@ -242,7 +245,7 @@ pub fn choose_remedy(
 }
 
 /// Whether the end of its node's lease would prove that the container has ended.
-fn would_fencing_end_it(state: &State, assignment: &Assignment) -> bool {
+fn would_fencing_end_container(state: &State, assignment: &Assignment) -> bool {
     // A `keep` container runs on without a lease.
     if assignment.on_quorum_loss == OnQuorumLoss::Keep {
         return false;
@@ -253,8 +256,8 @@ fn would_fencing_end_it(state: &State, assignment: &Assignment) -> bool {
 
 /// Whether `node` has reported the loss of the container's storage, or of one of its shared disks.
 fn has_lost_storage(state: &State, container: &Container, node: NodeId) -> bool {
-    let Some(kept) = state.node_report(node) else { return false };
-    if let Some(finding) = kept.report.storages.get(&container.spec.storage)
+    let Some(stored) = state.node_report(node) else { return false };
+    if let Some(finding) = stored.report.storages.get(&container.spec.storage)
         && !finding.is_usable()
     {
         return true;

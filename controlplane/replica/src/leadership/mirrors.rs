@@ -10,8 +10,9 @@ use cluster::{Command, Event, Incarnation, MirrorFinding, NodeId, Outcome, State
 
 use super::Draft;
 
-/// Whether an entry without an event may change a plan: a copy has another state, or a node has found a storage.
-pub fn are_concerned(state: &State, outcome: &Outcome) -> bool {
+/// Whether an applied entry may change the plan for a mirror, even if it has no event. For example, the state of a copy
+/// has changed, or a node has found a storage.
+pub fn may_change_mirror_plan(state: &State, outcome: &Outcome) -> bool {
     let is_about_volume_or_node = matches!(outcome, Ok(Done::Volume(_) | Done::Node(_)));
     is_about_volume_or_node && state.mirrors().next().is_some()
 }
@@ -21,7 +22,8 @@ pub fn nodes_concerned(state: &State, events: &[Event], outcome: &Outcome) -> BT
     if !state.storages().any(|storage| storage.kind.has_devices()) {
         return BTreeSet::new();
     }
-    // The state does not name the nodes of a mirror that is gone, or the disk of a backup run, so all nodes count.
+    // After these events the affected nodes cannot be looked up: the mirror of a deleted container is gone, and the
+    // state does not name the disk of a backup run. So return all nodes.
     let concerns_all = events.iter().any(|event| matches!(event, Event::ContainerDeleted { .. } | Event::Backup(_)));
     if concerns_all {
         return state.nodes().map(|node| node.id).collect();
@@ -47,7 +49,8 @@ fn volumes_of_outcome(state: &State, outcome: &Outcome) -> BTreeSet<VolumeId> {
         Ok(Done::Volume(volume)) => {
             volumes.insert(*volume);
         }
-        // The orders of a node's peers depend on its free room, and on whether it has lost its disk.
+        // A node's report affects all mirrors with a copy on that node. The orders for the other copies depend on the
+        // node's free space, and on whether it has lost its disk.
         Ok(Done::Node(node)) => {
             for storage in state.storages() {
                 volumes.extend(state.mirrors_on(*node, &storage.name).map(|mirror| mirror.volume));

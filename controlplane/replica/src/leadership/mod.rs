@@ -1,7 +1,10 @@
 //! The duties of a leader: notice silent nodes, fence them with proof, plan, and tell agents what is decided.
-//! A duty proposes commands, and a proposal may be lost, so each duty proposes again until the state shows the result.
-//! Everything here is known to the leader only. A new leader begins with nothing and asks every voter; what must
-//! survive a change of leader is in the log *(2)*.
+//!
+//! A duty proposes commands. A proposal may be lost, so each duty proposes again until the state shows the result.
+//! Everything here is kept only in the leader's memory. A new leader begins with nothing and asks every voter. Anything
+//! that must survive a change of leader is in the log *(2)*.
+//!
+//! Marks such as *(2)* and *(a1)* refer to the rules in docs/internals/design/leases.md.
 
 mod brake;
 mod fencing;
@@ -38,13 +41,14 @@ use crate::message::{NodeAge, PeerMessage};
 use crate::proposals::Origin;
 use crate::{Effect, Link};
 
-/// How often voters are asked about nodes that are silent or being fenced: a fraction of the shortest margin.
+/// Interval at which voters are asked about nodes that are silent or being fenced. It is a fraction of the shortest
+/// lease margin.
 const ASK_EVERY: Span = Span::millis(60);
 /// Number of changes of the leader's view that are kept for display.
 const TRANSITIONS: usize = 256;
 
-/// A node that is suspect this often within an hour is not used while others are healthy. Source:
-/// docs/guides/placement.md, and Windows failover clustering.
+/// A node that becomes suspect `FLAPS` times within `FLAPS_WITHIN` counts as flapping for `FLAPS_FOR`. Placement avoids
+/// it while other nodes are healthy. Source: docs/guides/placement.md, and Windows failover clustering.
 const FLAPS: usize = 3;
 const FLAPS_WITHIN: Span = Span::seconds(60 * 60);
 const FLAPS_FOR: Span = Span::seconds(2 * 60 * 60);
@@ -57,11 +61,13 @@ pub struct NodeView {
     pub suspect: bool,
     /// Suspect again and again lately: other nodes are preferred.
     pub flapping: bool,
-    /// It is away, and its containers wait a moment for it, because all nodes were away.
+    /// All nodes were away, and this node is not back yet. Its containers wait briefly for it before they are placed
+    /// elsewhere.
     pub is_awaited: bool,
-    /// Minimum age of the last acknowledgement, as a majority reports it. `None` while too few have answered.
+    /// A majority of the voters has not acknowledged the node for at least this long. `None` while too few have
+    /// answered.
     pub majority_age: Option<Span>,
-    /// Why the node is not fenced, when that is so.
+    /// The reason why the node is not being fenced despite its silence, if there is one.
     pub held_back: Option<Arc<str>>,
 }
 
@@ -83,11 +89,13 @@ pub enum Seen {
 /// Exists only while this member leads.
 #[derive(Default)]
 pub struct Leadership {
-    /// An entry of the own term is applied. From here on the leader may plan, push, fence and answer agents.
+    /// Whether an entry of this leader's term has been applied. Only then may the leader plan, push, fence and answer
+    /// agents.
     settled: bool,
     silence: Silence,
     duties: BTreeMap<NodeId, Duty>,
-    /// Successful fence methods, kept until the proof is applied: a dropped proposal is made again.
+    /// The proofs from successful fence methods. Each is kept until it is applied, so that a dropped proposal can be
+    /// repeated.
     confirmed: BTreeMap<(NodeId, Incarnation), Proof>,
     brake: BrakeWatch,
     overdue: Overdue,
@@ -105,7 +113,7 @@ pub struct Leadership {
     transitions: VecDeque<Transition>,
     /// The last attempt to move leadership because of a node that this member does not hear *(b16)*.
     last_transfer: Option<Transfer>,
-    /// When this leadership began, or a node last registered or was suspect.
+    /// The latest of these moments: this leadership began, a node registered, a node was suspect.
     calm_since: Option<Moment>,
 }
 
@@ -142,7 +150,7 @@ pub struct Draft<'a> {
     pub transfer: Option<MemberId>,
     /// Requests that the joint configuration is left.
     pub leave_joint: bool,
-    /// How long this member has been up, if it began with a log.
+    /// The uptime of this member, if it was restarted with an existing log. `None` for a newly added member.
     pub cold: Option<Span>,
     /// When the newest applied membership was applied here.
     pub membership_since: Moment,
@@ -180,7 +188,7 @@ impl Leadership {
         self.settled || planted!("own-term-entry-not-awaited")
     }
 
-    /// An entry of the own term is applied.
+    /// Notes that an entry of this leader's term has been applied.
     pub fn settle(&mut self) {
         if !self.settled {
             self.settled = true;
@@ -191,7 +199,8 @@ impl Leadership {
 
     /// Runs every duty that depends on time.
     pub fn tick(&mut self, draft: &mut Draft<'_>) {
-        // Until an entry of the own term is applied, the state may lack entries that earlier leaders have committed.
+        // Until an entry of this leader's term is applied, the state may lack entries that earlier leaders have
+        // committed.
         if !self.is_settled() {
             return;
         }
@@ -205,9 +214,10 @@ impl Leadership {
 
         self.overdue.watch(draft, &mut self.pending_keys);
         self.releases.watch(draft, &mut self.pending_keys);
-        self.move_for_unheard(draft);
+        self.transfer_if_node_is_unheard(draft);
 
-        // Any leader completes an open change of members, or a change of leader would leave it open for ever *(b15)*.
+        // Finish an open membership change, whichever leader began it. Otherwise a change of leader would leave it open
+        // for ever *(b15)*.
         let is_joint = draft.tail.membership.is_joint() && !planted!("joint-never-left");
         if is_joint && !draft.tail.has_unapplied_change() {
             draft.leave_joint = true;
@@ -218,8 +228,9 @@ impl Leadership {
         self.plan(draft);
     }
 
-    /// Returns when to run the duties again, at the latest at `limit`. `None` while a node is silent or being fenced,
-    /// or a decision is under way. The other duties count in seconds.
+    /// Returns the moment until which the duties need no tick, at the latest `limit`. Returns `None` if they need every
+    /// tick: a node is silent or being fenced, a proposal is under way, or a plan is wanted. The other timers count in
+    /// seconds, so `limit` is precise enough for them.
     pub fn idle_until(&self, limit: Moment) -> Option<Moment> {
         let has_work = !self.duties.is_empty() || !self.pending_keys.is_empty() || self.planning.wanted;
         if !self.settled || has_work {
@@ -262,12 +273,12 @@ impl Leadership {
         }
     }
 
-    /// The proposal of a duty got this index.
+    /// Records the log index at which a duty's proposal was appended.
     pub fn proposed(&mut self, index: u64, key: Pending) {
         self.pending.insert(index, key);
     }
 
-    /// The proposal was dropped before it got an index.
+    /// Forgets a proposal that was dropped before it reached the log, so that its duty can make it again.
     pub fn dropped(&mut self, key: &Pending) {
         if planted!("dropped-proposal-stays-pending") {
             return;
@@ -280,8 +291,8 @@ impl Leadership {
         }
     }
 
-    /// The entry at `index` was applied, as proposed or replaced by another one. Duties may repeat the proposals up to
-    /// that index.
+    /// Ends all pending proposals up to the log `index`, which has just been applied. Each was either applied or
+    /// replaced by another entry, and its duty may now propose it again.
     pub fn entry_done(&mut self, index: u64, now: Moment) {
         while let Some(oldest) = self.pending.first_entry()
             && *oldest.key() <= index
@@ -303,7 +314,8 @@ impl Leadership {
         }
     }
 
-    /// This member's clock stood still. Waits begin again, and the gap is no evidence against any node *(a2)*.
+    /// Restarts all waits after this member has stalled. It heard nothing during the stall, so that time must not count
+    /// against any node *(a2)*.
     pub fn stalled(&mut self) {
         self.duties.clear();
         self.silence.stalled();
@@ -320,9 +332,15 @@ impl Leadership {
         links
     }
 
-    /// A voter reports how long ago it acknowledged the nodes in question.
-    pub fn ages(&mut self, now: Moment, asked: (MemberId, u64), ages: &[NodeAge], start: (bool, Span)) {
-        self.silence.answered(now, asked, ages, start);
+    /// Records a voter's answer: how long ago it last acknowledged each of the silent nodes.
+    pub fn ages(
+        &mut self,
+        now: Moment,
+        (from, round): (MemberId, u64),
+        ages: &[NodeAge],
+        (began_with_log, up_for): (bool, Span),
+    ) {
+        self.silence.answered(now, (from, round), ages, (began_with_log, up_for));
     }
 
     /// Returns the view of each node that is not plainly healthy.
@@ -340,8 +358,8 @@ impl Leadership {
         views
     }
 
-    /// Returns nodes that were suspect [`FLAPS`] times within [`FLAPS_WITHIN`], until [`FLAPS_FOR`] after the last
-    /// time. Counts only what this member saw while it led.
+    /// Returns the nodes that became suspect [`FLAPS`] times within [`FLAPS_WITHIN`]. A node stays in the result for
+    /// [`FLAPS_FOR`] after the last time. Counts only the suspicions that this member saw as leader.
     fn flapping(&self, wall: WallTime) -> BTreeSet<NodeId> {
         let mut suspected_at: BTreeMap<NodeId, Vec<WallTime>> = BTreeMap::new();
         for transition in self.transitions.iter().rev() {
@@ -374,14 +392,14 @@ impl Leadership {
 
     /// Passes leadership on if a majority hears a node that this member has not heard for two leases *(b16)*. Such a
     /// node keeps its lease and is not fenced, but it cannot reach this leader to get orders.
-    fn move_for_unheard(&mut self, draft: &mut Draft<'_>) {
+    fn transfer_if_node_is_unheard(&mut self, draft: &mut Draft<'_>) {
         let lease = draft.state.settings().terms.lease;
         let has_just_tried = self.last_transfer.is_some_and(|transfer| draft.now.since(transfer.at) < lease);
         if has_just_tried || draft.transfer.is_some() {
             return;
         }
-        // If this member still leads a lease after a transfer, that transfer failed: its target was out of reach, or
-        // the target's disk stood still. Another member is preferred now.
+        // If there was an earlier transfer, it has failed, because this member still leads one lease duration later.
+        // Its target was out of reach or had a stalled disk, so prefer another member now.
         let failed_target = self.last_transfer.map(|transfer| transfer.to);
         if let Some(to) = self.silence.heard_elsewhere(draft, failed_target) {
             self.last_transfer = Some(Transfer { at: draft.now, to });

@@ -1,6 +1,8 @@
-//! Tells the outage of a storage or network from its loss on one node. Nodes notice an outage, and its end, at
-//! different times, and a move in between would restart a container for nothing. The times are known to the leader
-//! only, so a new leader takes every loss that it finds for the end of an outage.
+//! Distinguishes an *outage* of a storage or network, which hits all nodes, from its *loss* on one node. Nodes notice
+//! an outage, and its end, at different times. Moving a container in between would restart it for nothing, so the
+//! leader waits before it acts on a loss.
+//!
+//! Only the leader keeps the timers. A new leader treats every existing loss as an outage that is just ending.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,22 +11,24 @@ use cluster::{Event, Moment, NodeId, NodeReport, Span, State};
 
 use super::silence::Silence;
 
-/// Time for other nodes to report the same loss: the interval of their checks, and that of their reports. A node that
-/// has not done so by then has written to the storage since the loss began.
+/// Time for other nodes to report the same loss: the interval of their checks plus the interval of their reports. A
+/// node that has reported no loss by then has written to the storage since the loss began.
 const OTHERS_REPORT_WITHIN: Span = Span::seconds(6);
-/// Time for a node to notice that a storage is back, after another one has. TCP and NFS try again ever more rarely, up
-/// to once a minute. Spanning tree blocks the port of a switch for up to 50 s.
+/// Time for all nodes to notice that a storage is back, after the first node has. TCP and NFS back off to one retry a
+/// minute. Spanning tree blocks the port of a switch for up to 50 s.
 const ALL_RETURN_WITHIN: Span = Span::seconds(90);
 
 #[derive(Default)]
 pub struct Outages {
-    /// The time until which each loss is waited for. `None` once that has passed.
+    /// For each storage or network, the nodes that have lost it, each with the end of its wait. `None` once the wait is
+    /// over.
     losses: BTreeMap<Dependency, BTreeMap<NodeId, Option<Moment>>>,
-    /// When each node registered, if it brought containers that had outlived its lease. It was cut off until then, and
-    /// its storages return later than its heartbeats. Other nodes may have theirs back before they can report a loss.
+    /// The time of registration of each node that came back with containers that had outlived its lease. Such a node
+    /// was cut off, and its storages return later than its heartbeats. It needs a wait even if no other node reports a
+    /// loss, because the others may have their storages back before they can report.
     reconnected: BTreeMap<NodeId, Moment>,
-    /// `losses` includes those from before this leadership.
-    has_inherited: bool,
+    /// Whether the losses from before this leadership have been added to `losses`.
+    has_inherited_losses: bool,
 }
 
 impl Outages {
@@ -46,12 +50,13 @@ impl Outages {
     /// Ends the waits whose time is over, and returns whether there were any. The first call also begins a wait for
     /// each loss from before this leadership.
     pub fn end_waits(&mut self, now: Moment, state: &State) -> bool {
-        if !self.has_inherited {
-            self.has_inherited = true;
+        if !self.has_inherited_losses {
+            self.has_inherited_losses = true;
             self.inherit_losses(now, state);
         }
 
-        // A storage that hung when its node reconnected is reported only after the time limit of its check.
+        // Remember a reconnection until the node has had time to report its losses. A storage that hangs is reported
+        // only when its check times out.
         self.reconnected.retain(|_, at| now.since(*at) <= longest_storage_check(state) + OTHERS_REPORT_WITHIN);
 
         let mut has_wait_ended = false;
@@ -66,7 +71,7 @@ impl Outages {
         has_wait_ended
     }
 
-    /// Returns the losses because of which no container may leave its node yet.
+    /// Returns the losses whose wait is still running. No container may be moved because of them yet.
     pub fn awaited(&self) -> BTreeSet<(NodeId, Dependency)> {
         let mut awaited = BTreeSet::new();
         for (dependency, waits) in &self.losses {
@@ -83,15 +88,15 @@ impl Outages {
     /// that is just ending.
     fn inherit_losses(&mut self, now: Moment, state: &State) {
         for node in state.nodes() {
-            let Some(kept) = state.node_report(node.id) else { continue };
-            for dependency in lost_dependencies(&kept.report) {
+            let Some(stored) = state.node_report(node.id) else { continue };
+            for dependency in lost_dependencies(&stored.report) {
                 let waits = self.losses.entry(dependency).or_default();
                 waits.insert(node.id, Some(now + ALL_RETURN_WITHIN));
             }
         }
     }
 
-    /// Waits anew for everything that `node` has lost, because its storages return later than its heartbeats.
+    /// Restarts the wait for each loss of `node`, because its storages return later than its heartbeats.
     fn node_reconnected(&mut self, now: Moment, node: NodeId) {
         self.reconnected.insert(node, now);
         for waits in self.losses.values_mut() {
@@ -105,8 +110,9 @@ impl Outages {
     fn lost(&mut self, now: Moment, node: NodeId, dependency: Dependency) {
         let is_storage = matches!(dependency, Dependency::Storage(_));
         let waits = self.losses.entry(dependency).or_default();
-        // A node reports the fault of a network at once, and again when it has lasted. Its containers leave only then,
-        // so the other nodes have had their time to report, and the second report needs no wait of its own.
+        // A node reports a network fault twice: at once, and again when the fault has lasted. Containers leave only
+        // after the second report. The other nodes have had time to report by then, so the second report starts no new
+        // wait.
         let is_second_report = !is_storage && waits.contains_key(&node);
 
         let new_end = match self.reconnected.get(&node) {
@@ -119,7 +125,8 @@ impl Outages {
         *wait_end = new_end.max(*wait_end);
     }
 
-    /// Ends the loss of `node`. If all nodes had that loss, an outage is ending, and the others get time to notice.
+    /// Notes that `node` has `dependency` back. If all other nodes had lost it too, an outage is ending, and they get
+    /// time to notice that.
     fn back(&mut self, now: Moment, state: &State, silence: &Silence, node: NodeId, dependency: &Dependency) {
         let Some(waits) = self.losses.get_mut(dependency) else { return };
         waits.remove(&node);
@@ -129,9 +136,9 @@ impl Outages {
             if other.id == node || other.up().is_none() || silence.is_suspect(other.id) {
                 continue;
             }
-            // If another node had it all along, its server or switch was not the cause.
-            let still_has_it = !waits.contains_key(&other.id) && state.node_report(other.id).is_some();
-            if still_has_it {
+            // If another node has not lost the dependency, this is no general outage, and no wait is extended.
+            let other_has_dependency = !waits.contains_key(&other.id) && state.node_report(other.id).is_some();
+            if other_has_dependency {
                 return;
             }
         }

@@ -14,7 +14,8 @@ use crate::proposals::Origin;
 
 /// Time without a new leader and without trouble of nodes, after which the cluster may rebalance itself.
 const CALM_AFTER: Span = Span::seconds(5 * 60);
-/// Interval of plans in a cluster that rebalances itself, because load changes without an entry.
+/// Interval of plans while automatic rebalancing is on. Load changes without a log entry, so no entry would trigger a
+/// plan.
 const LOAD_EVERY: Span = Span::seconds(30);
 /// Interval of plans while some work is unfinished, because its obstacle can end without an event.
 const RETRY_EVERY: Span = Span::seconds(1);
@@ -32,8 +33,8 @@ pub struct Planning {
 }
 
 impl Leadership {
-    /// Ends the waits for returning nodes that are over, and wants a plan if there were any: placements and moves may
-    /// have been put off for them.
+    /// Ends the expired waits for returning nodes. If any wait has ended, requests a plan, because placements and moves
+    /// may have been put off for that node.
     pub(super) fn end_waits_for_nodes(&mut self, draft: &Draft<'_>) {
         let has_wait_ended = self.returns.end_waits(draft.now, draft.state);
         if has_wait_ended && !planted!("drain-is-not-resumed") {
@@ -41,7 +42,8 @@ impl Leadership {
         }
     }
 
-    /// Updates the observations that depend on time, and wants a plan if they have changed or a periodic plan is due.
+    /// Updates the observations that depend on time. Requests a plan if they have changed, or if a periodic plan is
+    /// due.
     pub(super) fn want_plan_after_tick(&mut self, draft: &Draft<'_>) {
         let have_unheard_changed = self.unheard.watch(draft, &self.silence);
         let has_outage_wait_ended = self.outages.end_waits(draft.now, draft.state);
@@ -68,19 +70,20 @@ impl Leadership {
         rebalances_itself && plan_age >= LOAD_EVERY
     }
 
-    /// Wants a plan if the entry that was just applied may change it.
+    /// Requests a plan if the entry that was just applied may lead to new decisions.
     pub(super) fn want_plan_after_entry(&mut self, state: &State, events: &[Event], outcome: &Outcome) {
         self.planning.wanted |= events.iter().any(may_change_placement);
-        // The remaining cases cover entries that have no event, or none that changes a placement.
-        self.planning.wanted |= services::are_concerned(state, events, outcome);
+        // Some entries need a plan although they have no event that changes a placement.
+        self.planning.wanted |= services::may_change_service_plan(state, events, outcome);
         self.planning.wanted |= state.is_going_off() && outcome.is_ok();
-        self.planning.wanted |= disks::are_concerned(state, outcome);
-        self.planning.wanted |= mirrors::are_concerned(state, outcome);
+        self.planning.wanted |= disks::may_change_disk_plan(state, outcome);
+        self.planning.wanted |= mirrors::may_change_mirror_plan(state, outcome);
     }
 
     /// Asks the planner for a plan, if one is wanted and the last one is done.
     pub(super) fn plan(&mut self, draft: &mut Draft<'_>) {
-        // A plan from a state that lacks the commands of the last one would decide the same things again.
+        // Wait until the commands of the last plan are applied. Otherwise the planner would make the same decisions
+        // again.
         let is_last_plan_open = self.planning.under_way || self.pending_keys.contains(&Pending::Planned);
         if !self.planning.wanted || is_last_plan_open {
             return;
@@ -89,7 +92,8 @@ impl Leadership {
         self.planning =
             Planning { wanted: false, under_way: true, asked_at: Some(draft.now), suspects: suspects.clone() };
 
-        // The first plan of a leader can come before its first tick, and must already know which losses to wait for.
+        // A leader's first plan can come before its first tick. This call then begins the waits for the existing
+        // losses, which the plan must respect.
         self.outages.end_waits(draft.now, draft.state);
         let observed = Observed {
             suspects,
@@ -107,7 +111,7 @@ impl Leadership {
         draft.effects.push(Effect::Plan { state, observed, now: draft.wall });
     }
 
-    /// A plan is ready. All its commands are proposed; `apply` checks each against the state at that time.
+    /// Proposes all commands of a finished plan. Each command is checked against the state again when it is applied.
     pub fn planned(&mut self, plan: cluster::planner::Plan, draft: &mut Draft<'_>) {
         self.planning.under_way = false;
         let mut commands = plan.commands;

@@ -1,5 +1,5 @@
-//! Proposes the reports of agents about their containers. Agents repeat a report until they see that it was taken, so
-//! the reports that would not change the state are dropped here, or they would fill the log.
+//! Proposes the reports of agents about their containers. Agents repeat a report until they see that it was applied.
+//! Reports that would not change the state are dropped here, so that they do not fill the log.
 
 use cluster::command::{Command, Report, Reported};
 use cluster::query::readiness;
@@ -22,18 +22,19 @@ fn is_news(state: &State, node: NodeId, report: &Report) -> bool {
     let Some(assignment) = container.assignment() else { return false };
     match &report.what {
         Reported::Observed(observed) => {
-            // An epoch from the future is proposed as well, because the state refuses it with an event.
+            // A report about a future epoch is proposed too, so that the state refuses it and records an event.
             if report.epoch > container.epoch {
                 return true;
             }
-            // If a late report about an earlier epoch counted, it could close the current one while that still runs.
+            // Ignore a late report about an earlier epoch. It could close the current epoch while the container still
+            // runs.
             let is_current =
                 assignment.node == node && (assignment.epoch == report.epoch || planted!("stale-report-believed"));
             is_current && advances_status(state, node, container, report, observed)
         }
         Reported::Unready { .. } => is_from_owner(assignment, node, report) && is_failed_probe_news(state, report),
         Reported::Ready | Reported::Rechecked { .. } => {
-            // Probes that passed before the last recheck was ordered do not answer it.
+            // After a recheck was ordered, only probes that passed after that order count.
             let is_fresh = readiness::is_fresh_pass(state, assignment, &report.what);
             is_fresh && is_from_owner(assignment, node, report) && is_passed_probe_news(state, report)
         }
@@ -61,7 +62,7 @@ fn is_from_owner(assignment: &Assignment, node: NodeId, report: &Report) -> bool
     assignment.node == node && assignment.epoch == report.epoch
 }
 
-/// Whether the container has come further than its status says, or is ready again.
+/// Whether `observed` is a later stage than the stored status, or shows that an unready container is ready again.
 fn advances_status(state: &State, node: NodeId, container: &Container, report: &Report, observed: &Observed) -> bool {
     let Some(status) = status_of_epoch(state, report) else { return true };
     if *observed > status.observed {

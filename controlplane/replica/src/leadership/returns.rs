@@ -1,5 +1,5 @@
-//! Gives nodes a moment to come back. After a cold start or a time without a majority they register one after another,
-//! and without a wait the first would get all containers. The times are known to the leader only.
+//! Gives nodes a moment to come back. After a cold start, or after a time without a majority, nodes register one after
+//! another. Without a wait, the first node would get all containers. Only the leader keeps the timers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::silence::Silence;
 
 /// Time from the registration of a node to its first report, unless its agent hangs.
 const REPORTS_WITHIN: Span = Span::seconds(3);
-/// Time from the registration of a node to its report on whether its CRIU works.
+/// Time from the registration of a node to its report on whether CRIU, the tool for live migration, works there.
 const PROVES_WITHIN: Span = Span::seconds(10);
 
 #[derive(Default)]
@@ -22,7 +22,7 @@ pub struct Returns {
     awaited: BTreeMap<NodeId, Moment>,
     /// Nodes that have registered and not reported since, and the end of the wait for each.
     unreported: BTreeMap<NodeId, Moment>,
-    /// Nodes that have yet to report whether they can take containers live, and the end of the wait for each.
+    /// Nodes that have not yet reported whether they can receive a live migration, and the end of the wait for each.
     unproven: BTreeMap<NodeId, Moment>,
 }
 
@@ -38,7 +38,8 @@ impl Returns {
     pub fn registered(&mut self, draft: &Draft<'_>, silence: &Silence, node: NodeId) {
         let state = draft.state;
 
-        // If the containers of the others did not wait, the first node that is back would get them all.
+        // The first node that is back starts a wait for all other nodes. Otherwise it would get all of their
+        // containers.
         let is_first_back = other_nodes(state, node).all(|other| is_away(other, silence));
         if is_first_back && !planted!("cold-start-piles-up") {
             let wait_end = draft.now + RETURN_AWAITED;
@@ -48,7 +49,7 @@ impl Returns {
 
         self.unreported.insert(node, draft.now + REPORTS_WITHIN);
 
-        // This node's CRIU is worth waiting for only if another node could send it a container live.
+        // Wait for this node's report on CRIU only if another node could live-migrate a container to it.
         let has_live_peer = other_nodes(state, node).any(|other| can_migrate_live(state, other.id));
         if has_live_peer {
             self.unproven.insert(node, draft.now + PROVES_WITHIN);
@@ -72,12 +73,16 @@ impl Returns {
         self.awaited.len() + self.unreported.len() + self.unproven.len()
     }
 
+    /// Whether the leader still waits for any node to report whether it can receive a live migration.
     pub fn awaits_proof(&self) -> bool {
         !self.unproven.is_empty()
     }
 
-    /// Returns the age of this leadership, if it is young and no node has kept its lease from before it. Then the
-    /// majority was away, and the silence of a node says nothing about the node.
+    /// Returns how long ago the members regained their majority, if that was less than [`RETURN_AWAITED`] ago. The
+    /// silence of a node during that outage is not the node's fault.
+    ///
+    /// The leader infers such an outage if no node has kept its lease from before this leadership. The result is then
+    /// the age of this leadership.
     pub fn time_since_majority_returned(&self, draft: &Draft<'_>, silence: &Silence) -> Option<Span> {
         let start = self.start?;
         if planted!("cold-start-piles-up") {
@@ -87,7 +92,7 @@ impl Returns {
         if leadership_age >= RETURN_AWAITED {
             return None;
         }
-        // If the only node is silent, its own failure explains that just as well.
+        // With a single node, an outage of the members cannot be distinguished from a failure of that node.
         if draft.state.node_count() <= 1 {
             return None;
         }
@@ -120,14 +125,15 @@ fn is_away(node: &Node, silence: &Silence) -> bool {
 }
 
 fn can_migrate_live(state: &State, node: NodeId) -> bool {
-    state.node_report(node).is_some_and(|kept| kept.report.live.works)
+    state.node_report(node).is_some_and(|stored| stored.report.live.works)
 }
 
-/// Returns the report of the incarnation that is up. The state also keeps one from before the last registration.
+/// Returns the node's report, but only if it comes from the incarnation that is up. The state may still hold the report
+/// of an earlier incarnation.
 fn current_report(state: &State, node: NodeId) -> Option<&NodeReport> {
-    let kept = state.node_report(node)?;
+    let stored = state.node_report(node)?;
     let incarnation = state.node(node)?.up()?;
-    if kept.incarnation == incarnation { Some(&kept.report) } else { None }
+    if stored.incarnation == incarnation { Some(&stored.report) } else { None }
 }
 
 /// Whether the node has said that its CRIU works, or why it does not.

@@ -1,5 +1,5 @@
-//! The leader's part in balanced services: finds the nodes that services must do without, and turns the reports of
-//! nodes into commands. The planner decides what follows.
+//! The leader's part in load-balanced services. Finds the silent nodes, whose containers should get no new connections,
+//! and turns the reports of nodes into commands. The planner decides what follows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +11,8 @@ use cluster::{ContainerId, Event, Incarnation, Moment, Name, NodeId, Outcome, Se
 use super::Draft;
 use super::silence::Silence;
 
-/// Time for which a node must be heard again before its members get new connections, so that a flapping one does not.
+/// A silent node must be heard again for this long before its containers get new connections. This keeps connections
+/// away from a flapping node.
 const HEARD_AGAIN_FOR: Span = Span::seconds(10);
 
 /// The nodes that a majority has not heard lately.
@@ -26,7 +27,7 @@ struct LastSilence {
 }
 
 impl Unheard {
-    /// Updates the nodes. Returns whether they have changed, if there is a service to which that matters.
+    /// Updates the set of unheard nodes. Returns true if the set has changed and the cluster has at least one service.
     pub fn watch(&mut self, draft: &Draft<'_>, silence: &Silence) -> bool {
         let nodes_before = self.nodes();
         let suspicion = draft.state.settings().terms.suspicion();
@@ -35,7 +36,7 @@ impl Unheard {
         }
         self.nodes.retain(|node, last_silence| last_silence.still_counts(draft, *node));
 
-        let has_changed = !self.nodes.keys().eq(&nodes_before);
+        let has_changed = self.nodes.keys().ne(&nodes_before);
         has_changed && draft.state.services().next().is_some()
     }
 
@@ -52,13 +53,13 @@ impl LastSilence {
     }
 }
 
-/// Whether an applied entry may change the plan for a service. Many such entries have no event, or one that changes no
-/// placement.
-pub fn are_concerned(state: &State, events: &[Event], outcome: &Outcome) -> bool {
+/// Whether an applied entry may change the plan for a service. The outcome is checked as well as the events, because
+/// many such entries have no event.
+pub fn may_change_service_plan(state: &State, events: &[Event], outcome: &Outcome) -> bool {
     match outcome {
         Ok(Done::Service(_)) => true,
         Ok(Done::Container(id)) => events.is_empty() && is_service_member(state, *id),
-        // The report of a node may make it fit for an address.
+        // After a new report, the node may be able to host the address of a service.
         Ok(Done::Node(_)) if events.is_empty() => state.services().next().is_some(),
         _ => events.iter().filter_map(Event::container).any(|id| is_service_member(state, id)),
     }
@@ -78,7 +79,7 @@ pub fn reported(
     let empty = Arc::new(ServiceFinding { incarnation, ..ServiceFinding::default() });
     let findings: BTreeMap<&Name, _> = findings.iter().map(|(name, finding)| (name, finding)).collect();
     for service in draft.state.services() {
-        // A report is complete, so the node has no part in a service that it leaves out.
+        // A report lists every service that the node takes part in. A service that is not listed gets an empty finding.
         let finding = findings.get(&service.name).copied().unwrap_or(&empty);
         let is_valid = finding.incarnation == incarnation && check_finding(finding).is_ok();
         if !is_valid {

@@ -1,6 +1,9 @@
-//! The leader's sessions with agents: sends each node its desired set whenever that has changed.
-//! One desired set is under way per node, and changes meanwhile are combined. A set is complete but leaves out the
-//! specs that the agent already holds. Sessions carry no lease: the end of a session says nothing about the node.
+//! The leader's sessions with agents. Sends each node its *desired set*, the list of everything that it should run,
+//! whenever that set has changed.
+//!
+//! At most one set per node is unacknowledged, and later changes are combined into the next set. A set lists all
+//! containers, but leaves out the specs that the agent already holds. Sessions carry no lease: the end of a session
+//! says nothing about the node.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,10 +23,11 @@ use crate::{Effect, Level, Link};
 
 /// Time after which a desired set that was not acknowledged is sent again, whole.
 const REPEAT_AFTER: Span = Span::seconds(2);
-/// Minimum time between two reports of one node that become entries. Agents wait longer; one that does not must not
-/// fill the log. It repeats what was not taken.
+/// Minimum time between two proposed reports of one node, so that a faulty agent cannot fill the log. A correct agent
+/// waits longer than this anyway, and repeats a report that was dropped.
 const FINDINGS_APART: Span = Span::seconds(2);
-/// Interval at which the addresses of nodes are collected. Their reports have no events.
+/// Interval at which the addresses of nodes are collected. They are polled, because the reports that change them have
+/// no events.
 const ADDRESSES_EVERY: Span = Span::seconds(2);
 
 #[derive(Default)]
@@ -35,7 +39,8 @@ pub struct Sessions {
     dirty: BTreeSet<Link>,
     /// The sets that were sent lately, oldest first.
     sent: VecDeque<SentSet>,
-    /// For [`Watch::nodes`] and [`Watch::takeovers_fence`], and the moment at which they were collected.
+    /// The cached values of [`Watch::nodes`] and [`Watch::takeovers_fence`], and the moment at which they were
+    /// collected.
     addresses: Arc<[Address]>,
     takeovers_fence: bool,
     collected_at: Option<Moment>,
@@ -54,11 +59,12 @@ pub struct Session {
     node: NodeId,
     /// The incarnation the agent speaks for; `None` until it has said so.
     incarnation: Option<Incarnation>,
-    /// An update waits for the next message of the agent.
+    /// Whether the desired set must be checked again when the agent's next message arrives.
     is_behind: bool,
     /// The revision of the set that is under way.
     in_flight: Option<Revision>,
-    /// The content of the last set in this session. A new session begins with a complete one, even if it is empty.
+    /// The content of the last set that was sent in this session. `None` forces the next set to be sent, even if it is
+    /// empty.
     last_orders: Option<Orders>,
     /// The specs that the agent holds, as far as the leader knows.
     held_specs: BTreeSet<SpecDigest>,
@@ -83,9 +89,11 @@ impl Sessions {
         self.open.insert(link, Session::new(node, None));
     }
 
-    /// Makes `link` the session of `node`, which has just spoken on it. Closes and returns the node's previous session.
-    /// Opening a session must not do this: an agent that knows its leader by two names opens two sessions, and keeps
-    /// the one that answers first.
+    /// Makes `link` the current session of `node`, which has just sent a message on it. Closes and returns the node's
+    /// previous session.
+    ///
+    /// This happens at a message, not when a session opens. An agent that knows its leader by two names opens two
+    /// sessions, and keeps the one that answers first.
     pub fn make_current(&mut self, link: Link, node: NodeId) -> Option<Link> {
         let previous = self.by_node.insert(node, link)?;
         if previous == link {
@@ -119,16 +127,17 @@ impl Sessions {
         }
     }
 
-    /// Covers the changes that no event announces.
+    /// Marks the nodes that are affected by a change without an event.
     fn mark_for_outcome(&mut self, state: &State, events: &[Event], outcome: &Outcome) {
         match outcome {
-            // A restart is ordered without an event. Its consequences have events.
+            // The order to restart a container has no event. Only the stop and the start that follow have events.
             Ok(Done::Container(id)) if events.is_empty() => {
                 if let Some(assignment) = assignment_of(state, *id) {
                     self.mark(assignment.node);
                 }
             }
-            // A node's report has no event, and may tell that its agent was replaced by one of another version.
+            // A node's report has no event. It may show that the agent now has another version, which can change
+            // `reports_ready`.
             Ok(Done::Node(node)) => {
                 if let Some(orders) = self.last_orders(*node)
                     && orders.watch.reports_ready != readiness::must_report(state, *node)
@@ -177,7 +186,7 @@ impl Sessions {
         }
     }
 
-    /// Has the next push check whether the desired set of `node` has changed.
+    /// Marks the session of `node`, so that the next push checks whether its desired set has changed.
     fn mark(&mut self, node: NodeId) {
         if let Some(link) = self.by_node.get(&node) {
             self.dirty.insert(*link);
@@ -221,7 +230,8 @@ impl Sessions {
         for link in std::mem::take(&mut self.dirty) {
             let Some(session) = self.open.get_mut(&link) else { continue };
             if session.in_flight.is_some() || session.incarnation.is_none() {
-                // Both conditions end with a message of the agent, which leads back here.
+                // Wait for the agent to acknowledge its last set, or to name its incarnation. Its next message marks
+                // the session again, through `mark_if_behind`.
                 session.is_behind = true;
                 continue;
             }
@@ -263,7 +273,7 @@ fn concerns_all_nodes(event: &Event) -> bool {
     match event {
         // The state no longer names the former target, which must still learn of the abort.
         Event::HandoverAborted { .. } => true,
-        // Neither does it name the former director of an address.
+        // The state no longer names the node that hosted the service's address, which must still learn of the change.
         Event::Service { what: ServiceEvent::AddressMoved { .. } | ServiceEvent::Removed, .. } => true,
         // Something changed that every node watches.
         Event::Disk { what: DiskEvent::Added | DiskEvent::Changed | DiskEvent::Removed, .. }
@@ -294,8 +304,8 @@ impl Session {
         }
     }
 
-    /// Records the incarnation that the agent speaks for. Another incarnation has received nothing of what this session
-    /// has sent, so the session begins anew.
+    /// Records the incarnation that the agent speaks for. If that is a different incarnation, the session begins anew,
+    /// because the sets that were sent so far were not meant for it.
     pub fn set_incarnation(&mut self, incarnation: Incarnation) {
         if self.incarnation != Some(incarnation) {
             *self = Session::new(self.node, Some(incarnation));
@@ -312,8 +322,8 @@ impl Session {
     ) -> Option<Revision> {
         let incarnation = self.incarnation?;
         let node = draft.state.node(self.node)?;
-        // The agent is told as soon as its fencing is applied: the sooner the node ends the incarnation, the sooner
-        // there is a proof.
+        // Tell the agent as soon as its incarnation is being fenced. The sooner the node ends the incarnation, the
+        // sooner there is a proof.
         if is_void(&node.health, incarnation) {
             draft.tell_agent(link, ToAgent::Void { incarnation });
         }
@@ -359,7 +369,7 @@ impl Session {
         missing
     }
 
-    /// The agent has acted on the set of `revision`, and lacks the specs of the containers in `missing`.
+    /// Records that the agent has acted on the set of `revision`. `missing` lists the containers whose specs it lacks.
     pub fn acknowledged(&mut self, state: &State, revision: Revision, missing: &[ContainerId]) {
         if self.in_flight.is_some_and(|sent| sent <= revision) {
             self.in_flight = None;
@@ -403,8 +413,8 @@ fn is_void(health: &Health, incarnation: Incarnation) -> bool {
     match health {
         Health::Fencing { incarnation: being_fenced, .. } => incarnation <= *being_fenced,
         Health::Fenced { receipt } => incarnation <= receipt.incarnation,
-        // A later registration, perhaps by a clone of the machine, has ended it. Unless its agent is told, it might
-        // wait for a lease for ever.
+        // A later registration, perhaps by a clone of the machine, has ended this incarnation. The old agent must be
+        // told, or it might wait for a lease for ever.
         Health::Up { incarnation: current, .. } => incarnation < *current,
         Health::Joined => false,
     }

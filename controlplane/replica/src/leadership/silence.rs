@@ -1,7 +1,7 @@
-//! Finds nodes that have stopped sending heartbeats, from this member's own acknowledgements and from the ages that
-//! voters report.
-//! Only suspects them; `fencing` decides what follows. Nothing here changes the state, and everything is known to the
-//! leader only.
+//! Finds nodes that have stopped sending heartbeats. A node's *age* at a member is the time since that member last
+//! acknowledged a heartbeat of the node. This module uses the leader's own ages, and asks the voters for theirs.
+//!
+//! It only marks nodes as suspect; `fencing` decides what follows. Nothing here changes the replicated state.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,15 +18,15 @@ use crate::tick::raft_tick;
 pub struct Silence {
     /// When the voters were last asked for ages.
     asked_at: Option<Moment>,
-    /// The first and the last question of this leadership. Each is identified by the moment it was asked, so an answer
-    /// to an earlier question does not count.
+    /// The rounds of the first and the last question of this leadership. A round is the moment at which the question
+    /// was asked. Answers to rounds outside this range are ignored.
     rounds: Option<(u64, u64)>,
     /// Keyed by node; only nodes that are silent now.
     silent: BTreeMap<NodeId, Silent>,
     /// Keyed by member: its last answer about its own start.
     starts: BTreeMap<MemberId, MemberStart>,
-    /// The nodes that are not silent, ordered by the earliest moment at which they can be. An entry is outdated unless
-    /// `next_check` has the same moment.
+    /// The nodes that are not silent, ordered by the earliest moment at which each could become suspect. An entry is
+    /// valid only if `next_check` has the same moment for its node.
     check_queue: BTreeSet<(Moment, NodeId)>,
     next_check: BTreeMap<NodeId, Moment>,
     must_check_all: bool,
@@ -41,7 +41,7 @@ struct Silent {
     reported: BTreeMap<MemberId, AgeReport>,
     majority_age: Option<Span>,
     held_back: Option<Arc<str>>,
-    /// A voter has acknowledged it since that voter's start.
+    /// Whether any voter has acknowledged the node since that voter started.
     heard: bool,
 }
 
@@ -60,12 +60,12 @@ struct MemberStart {
     answered_at: Moment,
 }
 
-/// How a voter bears on the question of whether the whole cluster has just started.
+/// A voter's uptime, classified to decide whether the whole cluster has just started.
 #[derive(PartialEq)]
 enum Uptime {
     JustRestarted,
     StayedUp,
-    /// It has not answered, or is a new member, which neither stayed up nor came back.
+    /// The voter has not answered, or it was added to the cluster only recently.
     Unknown,
 }
 
@@ -77,7 +77,8 @@ pub struct SilentNode {
 }
 
 impl Silence {
-    /// Checks every node the next time, because a leadership begins or the terms have changed.
+    /// Makes the next tick check every node. Called when a leadership begins, and when the lease terms may have
+    /// changed.
     pub fn look_at_all(&mut self) {
         self.must_check_all = true;
     }
@@ -101,7 +102,8 @@ impl Silence {
         }
     }
 
-    /// Returns the first moment at which a node can be suspect, at the latest `limit`. `None` if one may be already.
+    /// Returns the first moment at which a node could become suspect, at the latest `limit`. Returns `None` if a node
+    /// is suspect already, or if all nodes are yet to be checked.
     pub fn idle_until(&self, limit: Moment) -> Option<Moment> {
         if !self.silent.is_empty() || self.must_check_all {
             return None;
@@ -165,8 +167,8 @@ impl Silence {
         self.ask_for_ages(draft);
     }
 
-    /// Returns the silent nodes, and those whose check is due. A node that was heard cannot be silent before its
-    /// suspicion time is over, so it is checked only shortly before.
+    /// Returns the silent nodes, and the nodes whose check is due. A healthy node is checked only shortly before its
+    /// suspicion time would run out.
     fn take_nodes_to_check(&mut self, draft: &Draft<'_>) -> BTreeSet<NodeId> {
         if self.must_check_all {
             self.must_check_all = false;
@@ -177,7 +179,8 @@ impl Silence {
             }
         }
 
-        // Looking ahead to the next Raft heartbeat spares an idle leader a wake-up for each healthy node.
+        // Also take the checks that fall due before the next Raft heartbeat. Otherwise an idle leader would wake up
+        // once for each healthy node.
         let raft_heartbeat = raft_tick(Some(draft.state)) * HEARTBEAT_TICKS as u64;
         let horizon = draft.now + raft_heartbeat;
         let later_checks = self.check_queue.split_off(&(horizon, NodeId(0)));
@@ -185,8 +188,8 @@ impl Silence {
 
         let mut nodes = self.suspects();
         for (at, node) in due_checks {
-            let is_outdated = self.next_check.get(&node) != Some(&at);
-            if !is_outdated {
+            let is_still_scheduled = self.next_check.get(&node) == Some(&at);
+            if is_still_scheduled {
                 nodes.insert(node);
             }
         }
@@ -220,7 +223,8 @@ impl Silence {
         // A node is judged by the terms that it has acknowledged, because those set the interval of its heartbeats.
         let cluster_terms = draft.state.settings().terms;
         let node_terms = node.facts.as_ref().map_or(cluster_terms, |facts| facts.terms);
-        // A new leader has acknowledged nodes since its own start, and needs no additional grace.
+        // Every member acknowledges heartbeats, not only the leader. So a new leader already knows the age, and needs
+        // no grace period.
         let own_age = draft.leases.age(draft.now, node.id, incarnation);
         let suspect = self.silent.get_mut(&node.id).filter(|silent| silent.incarnation == incarnation);
 
@@ -244,7 +248,7 @@ impl Silence {
         Some(Seen::Suspected)
     }
 
-    /// Computes for each silent node the age that a majority of the newest membership reports at least.
+    /// Computes for each silent node how long a majority of the voters has not heard it. Uses the newest membership.
     fn update_majority_ages(&mut self, draft: &Draft<'_>) {
         let membership = draft.tail.newest_membership();
         for silent in self.silent.values_mut() {
@@ -298,7 +302,8 @@ impl Silence {
         }
     }
 
-    /// Whether the members have started after the last heartbeat of this incarnation, as far as they have answered.
+    /// Whether this incarnation went down together with the members, as in a power cut. That is assumed if this member
+    /// was restarted, and neither it nor any voter that has answered has heard the incarnation since its own start.
     pub fn ended_with_members(&self, draft: &Draft<'_>, node: NodeId, incarnation: Incarnation) -> bool {
         let was_restarted = draft.cold.is_some();
         let is_heard_here = draft.leases.has_heard(node, incarnation);
@@ -318,8 +323,7 @@ impl Silence {
         if planted!("boot-grace-forgotten") {
             return false;
         }
-        // Members that are restarted one after another do not count as such a start, because one that stayed up saw the
-        // nodes all the while.
+        // A rolling restart does not count. If any voter has stayed up, it has watched the nodes the whole time.
         let membership = draft.tail.newest_membership();
         for voter in membership.all_voters() {
             if self.uptime(draft, voter) == Uptime::StayedUp {
@@ -348,8 +352,11 @@ impl Silence {
         }
     }
 
-    /// Returns the voter that best hears a node which a majority hears and this member has not heard for two leases.
-    /// `failed_target` is chosen only if there is no other, and a voter that no longer answers is left out.
+    /// Returns a voter to take over leadership, if a majority hears a node that this member has not heard for two
+    /// leases.
+    ///
+    /// Chooses the voter that heard the node most recently, among those with a fresh answer. `failed_target` is chosen
+    /// only if there is no other candidate.
     pub fn heard_elsewhere(&self, draft: &Draft<'_>, failed_target: Option<MemberId>) -> Option<MemberId> {
         if planted!("unheard-node-moves-nobody") {
             return None;
@@ -378,7 +385,7 @@ impl Silent {
             return Some(self.own_age);
         }
         let report = self.reported.get(&voter)?;
-        // The voter may have heard the node since an old report, which could therefore get a healthy node fenced.
+        // Ignore an old report. The voter may have heard the node since then, and a healthy node could be fenced.
         report.is_fresh(draft).then_some(report.age)
     }
 
