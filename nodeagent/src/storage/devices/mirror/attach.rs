@@ -17,26 +17,27 @@ use crate::storage::block::ext4::BLOCK_BYTES;
 use crate::storage::block::loop_device;
 use crate::storage::error::{Result, StorageError};
 
-/// File in the directory of a copy with the path and the inode of the data that is attached.
+/// Name of the file in a copy's run directory that records the path and the inode of the attached data file.
 const ATTACHED: &str = "attached";
 const CONFIG: &str = "drbd.conf";
-/// drbdadm takes this for the local host, whatever its name is when the kernel calls a handler. Source:
-/// `set_me_in_resource` in drbdadm_parser.c.
+/// A host name that drbdadm always treats as the local host. The configuration thus stays valid if the machine is
+/// renamed. Source: `set_me_in_resource` in drbdadm_parser.c.
 const THIS_HOST: &str = "_this_host";
-/// Writes freeze when the link breaks. A sync keeps so little in flight that it delays no heartbeat on the same link.
-const DISK: &str = "fencing resource-and-stonith; on-io-error detach; al-extents 6433; discard-zeroes-if-aligned yes; \
-                    c-fill-target 2M;";
+/// DRBD's disk options. `fencing` freezes writes when the link breaks. `c-fill-target` limits the data that a sync has
+/// in flight, so that the sync delays no heartbeat on the same link.
+const DISK_OPTIONS: &str = "fencing resource-and-stonith; on-io-error detach; al-extents 6433; \
+                            discard-zeroes-if-aligned yes; c-fill-target 2M;";
 
 impl Resource {
-    /// Attaches the files. With `creates`, missing ones are made with that content.
-    pub(super) fn up(&self, creates: Option<Content>) -> Result<()> {
+    /// Attaches the files of the copy. If they do not exist and `new_content` is given, creates them with that content.
+    pub(super) fn up(&self, new_content: Option<Content>) -> Result<()> {
         drbd::check()?;
-        // The programs keep their locks there, and do not make it.
+        // The programs of drbd-utils keep their locks in this folder, but do not create it.
         let _ = make_folder(Path::new("/run/lock"), 0o755);
-        self.check_or_create_files(creates)?;
+        self.check_or_create_files(new_content)?;
         self.enlarge_files()?;
 
-        // A loop device lasts only while it is open, so these two stay open until DRBD has them.
+        // A loop device exists only while it is open. So both handles are kept until DRBD has opened the devices.
         let (_data_handle, data_device) = open_loop_device(&self.data())?;
         let (_metadata_handle, metadata_device) = open_loop_device(&self.metadata())?;
         self.note_attached_data(&data_device)?;
@@ -62,9 +63,11 @@ impl Resource {
         Ok(())
     }
 
-    /// Errs unless the disk is the copy's own and has both of its files, which `creates` allows to be made.
-    fn check_or_create_files(&self, creates: Option<Content>) -> Result<()> {
-        // An older image of the disk has the files too, but lacks the log's stamp. It must not pass for the current copy.
+    /// Checks that this is the disk that the log has recorded for the copy, and that the data and metadata files exist.
+    /// If the data file is missing and `new_content` is given, creates both files first.
+    fn check_or_create_files(&self, new_content: Option<Content>) -> Result<()> {
+        // An older image of the disk also has the files, but lacks the stamp that the log has recorded. Its outdated
+        // files must not be attached as the current copy.
         let disk = stamps::read(&self.copies)?;
         let logged_disk = self.order.own.as_ref().map(|own| own.disk).unwrap_or_default();
         if !disk.may_attach(logged_disk) {
@@ -74,11 +77,12 @@ impl Resource {
         let data = self.data();
         let has_data = data.try_exists().step(format_args!("check {}", data.display()))?;
         if !has_data {
-            // This disk has brought the peer's copy from another node, and a new copy would replace it.
+            // The disk was moved here from the peer's node, and holds the peer's copy. Creating a new copy would delete
+            // that one.
             if self.order.is_peers_disk(&disk) {
                 return Err(StorageError::PeersDisk);
             }
-            let Some(content) = creates else { return Err(StorageError::CopyMissing(data)) };
+            let Some(content) = new_content else { return Err(StorageError::CopyMissing(data)) };
             self.create_files(content).step("create its files")?;
         }
 
@@ -89,7 +93,8 @@ impl Resource {
         Ok(())
     }
 
-    /// Notes the loop device of the data, for a later growth, and the file beneath it, for [`check_attached`].
+    /// Records two things in the run directory: the loop device of the data, which is needed to enlarge it later, and
+    /// the inode of the data file, which [`check_attached`] compares.
     fn note_attached_data(&self, data_device: &Path) -> Result<()> {
         let link = self.directory.join("data");
         missing_is_fine(fs::remove_file(&link))?;
@@ -102,21 +107,26 @@ impl Resource {
         Ok(())
     }
 
-    /// Writes the resource's configuration, and returns its path. The kernel calls drbdadm for its handlers, which
-    /// must find the resource there.
+    /// Writes the resource's configuration file, and returns its path. The kernel runs DRBD's handlers through drbdadm,
+    /// which must find the resource in this file.
     fn write_config(&self, data_device: &Path, metadata_device: &Path) -> Result<PathBuf> {
         let name = self.name();
         let minor = self.minor;
-        let sync = self.sync_options().map(|(name, value)| format!("{name} {value};")).join(" ");
-        // The addresses are placeholders: the resource gets the real ones when it connects. The handler `fence-peer`
-        // fails, which leaves writes frozen. The agent lets them go on, once the log allows that.
+        let data_device = data_device.display();
+        let metadata_device = metadata_device.display();
+        let sync_options = self.sync_options().map(|(name, value)| format!("{name} {value};")).join(" ");
+        // The addresses are placeholders: the resource gets the real ones when it connects. The `fence-peer` handler
+        // always fails, so writes stay frozen after the link breaks. The agent resumes them once the log allows that.
         let config = format!(
-            "global {{ usage-count no; disable-ip-verification; }}\n\
-             resource {name} {{\n  device minor {minor}; disk {}; meta-disk {};\n  disk {{ {DISK} {sync} }}\n  \
-             handlers {{ fence-peer \"exit 1\"; }}\n  on \"{THIS_HOST}\" {{ address 127.0.0.1:{minor}; }}\n  \
-             on quorate-peer {{ address 127.0.0.2:{minor}; }}\n}}\n",
-            data_device.display(),
-            metadata_device.display(),
+            r#"global {{ usage-count no; disable-ip-verification; }}
+resource {name} {{
+  device minor {minor}; disk {data_device}; meta-disk {metadata_device};
+  disk {{ {DISK_OPTIONS} {sync_options} }}
+  handlers {{ fence-peer "exit 1"; }}
+  on "{THIS_HOST}" {{ address 127.0.0.1:{minor}; }}
+  on quorate-peer {{ address 127.0.0.2:{minor}; }}
+}}
+"#
         );
         let file = self.directory.join(CONFIG);
         fs::write(&file, config)?;
@@ -127,14 +137,15 @@ impl Resource {
 /// Creates a loop device for the file at `path`. Returns a handle that keeps it alive, and its path.
 pub fn open_loop_device(path: &Path) -> Result<(File, PathBuf)> {
     let file = File::options().read(true).write(true).open(path).step(format_args!("open {}", path.display()))?;
-    // The page cache would acknowledge writes that fail later, and DRBD goes on after a flush that has failed. An error
-    // is ignored, because some file systems have no direct I/O.
+    // Use direct I/O. The page cache would acknowledge writes that fail later, in a flush, and DRBD carries on after a
+    // failed flush. An error here is ignored, because some file systems have no direct I/O.
     let _ = fcntl_setfl(&file, OFlags::DIRECT);
     // Blocks of 4 KiB allow direct I/O on every disk, and are the same on both nodes.
     Ok(loop_device::with_blocks_of(&file, BLOCK_BYTES as u32).step("create a loop device")?)
 }
 
-/// Errs if the copy of `directory` belongs below `copies`, and its attached file is no longer the one at its path.
+/// Errs if the attached data file is no longer at its path, for example because another mount hides it. `directory` is
+/// the run directory of a copy. A copy whose data is not below `copies` is not checked.
 pub fn check_attached(directory: &Path, copies: &Path) -> Result<()> {
     let note = fs::read(directory.join(ATTACHED)).unwrap_or_default();
     let Ok((data, attached_inode)) = serde_json::from_slice::<(PathBuf, (u64, u64))>(&note) else {
@@ -156,7 +167,8 @@ fn inode_of(file: &Path) -> io::Result<(u64, u64)> {
     Ok((metadata.dev(), metadata.ino()))
 }
 
-/// Takes the host name out of the configuration that an agent before 0.6.0 has written into the `directory` of a copy.
+/// Replaces the host name in the configuration in `directory` with [`THIS_HOST`]. Agents before 0.6.0 wrote the real
+/// host name there.
 pub fn forget_host_name(directory: &Path) -> io::Result<()> {
     let config = directory.join(CONFIG);
     let text = fs::read_to_string(&config)?;

@@ -1,5 +1,5 @@
-//! Reads the file of a copy beside DRBD, so that a block that cannot be read detaches nothing. Also names the files of the
-//! container that blocks belong to.
+//! Reads the data file of a copy directly, bypassing DRBD, which would detach the disk at an unreadable block. Also
+//! finds the container's files that given blocks belong to.
 
 use std::fs::File;
 use std::io;
@@ -20,12 +20,12 @@ use crate::storage::volume::{COPY, UPPER};
 
 /// Maximum size of one read.
 pub const BUFFER_BYTES: u64 = 1 << 20;
-/// Time limit of debugfs, which reads all inodes. After it, only the block is named.
-const NAMED_WITHIN: Duration = Duration::from_secs(60);
+/// Time limit for debugfs, which reads all inodes. If it takes longer, the damage is reported without file names.
+const DEBUGFS_WITHIN: Duration = Duration::from_secs(60);
 /// Maximum length of a path in an alarm.
 const PATH_BYTES: usize = 200;
 
-/// A file with direct I/O. The page cache would hide what the disk has.
+/// A file that is opened with direct I/O, so that reads come from the disk and not from the page cache.
 pub struct Blocks {
     file: File,
     buffer: Vec<u8>,
@@ -43,7 +43,8 @@ impl Blocks {
         Ok(Blocks { file, buffer: vec![0; (BUFFER_BYTES + BLOCK_BYTES) as usize] })
     }
 
-    /// Returns `bytes` of `buffer` that begin at a multiple of the block size in memory, as direct I/O demands.
+    /// Returns a slice of `buffer` that is `bytes` long. Its address is a multiple of the block size, as direct I/O
+    /// demands.
     fn aligned(buffer: &mut [u8], bytes: u64) -> &mut [u8] {
         let first = buffer.as_ptr().align_offset(BLOCK_BYTES as usize);
         &mut buffer[first..first + bytes as usize]
@@ -56,7 +57,7 @@ impl Blocks {
         Ok(buffer)
     }
 
-    /// Returns `None` if the disk cannot read it.
+    /// Like [`Blocks::read`], but returns `None` if the disk cannot read a block of `extent`.
     pub fn try_read(&mut self, extent: Extent) -> io::Result<Option<&[u8]>> {
         match self.read(extent) {
             Ok(content) => Ok(Some(content)),
@@ -73,7 +74,8 @@ impl Blocks {
         self.file.sync_data()
     }
 
-    /// Returns the parts of `within` that are no holes, in whole blocks and up to `bytes_max` in all.
+    /// Returns the allocated ranges of the file inside `within`, rounded to whole blocks. Stops when their total size
+    /// reaches `bytes_max`.
     pub fn content(&self, within: Extent, bytes_max: u64) -> io::Result<Vec<Extent>> {
         let mut extents = Vec::new();
         let mut position = within.start;
@@ -85,7 +87,7 @@ impl Blocks {
                 Ok(_) | Err(Errno::NXIO) => break,
                 Err(error) => return Err(error.into()),
             };
-            // The file may have got a hole at `data_at` between the two calls. The loop must advance even then.
+            // A hole may have been punched at `data_at` between the two seeks. `max` makes the loop advance even then.
             let hole_at = seek(&self.file, SeekFrom::Hole(data_at))?.max(data_at + 1);
 
             let start = data_at - data_at % BLOCK_BYTES;
@@ -104,11 +106,12 @@ fn is_bad_block(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::NODATA | Errno::ILSEQ))
 }
 
-/// Returns some of the files that have the blocks at `offsets`. A file that is only in the journal so far is not found.
+/// Returns the paths of the files that contain the blocks at `offsets`, at most [`Damage::FILES_MAX`]. A file that so
+/// far exists only in the journal of ext4 is not found.
 pub fn files_at(data: &Path, offsets: impl Iterator<Item = u64>) -> Vec<Arc<str>> {
     let blocks: Vec<String> = offsets.map(|offset| (offset / BLOCK_BYTES).to_string()).collect();
     let mut inodes = ask_debugfs(data, "icheck", &blocks);
-    // For a block of no file, debugfs prints a remark in place of the number.
+    // If a block belongs to no file, debugfs prints a remark instead of an inode number.
     inodes.retain(|inode| inode.parse::<u64>().is_ok());
     inodes.sort_unstable();
     inodes.dedup();
@@ -117,14 +120,15 @@ pub fn files_at(data: &Path, offsets: impl Iterator<Item = u64>) -> Vec<Arc<str>
     paths.iter().take(Damage::FILES_MAX).map(|path| shown(path)).collect()
 }
 
-/// Has debugfs look `numbers` up in the ext4 in `data`. Returns its answers, or none if it fails.
+/// Runs the debugfs `command` for `numbers` on the ext4 image `data`. Returns the answers, or an empty list if debugfs
+/// fails.
 fn ask_debugfs(data: &Path, command: &str, numbers: &[String]) -> Vec<String> {
     if numbers.is_empty() {
         return Vec::new();
     }
     let request = format!("{command} {}", numbers.join(" "));
     let arguments = ["-cD", "-R", &request, &data.to_string_lossy()];
-    let Ok(table) = run("debugfs", "e2fsprogs", &arguments, NAMED_WITHIN) else { return Vec::new() };
+    let Ok(table) = run("debugfs", "e2fsprogs", &arguments, DEBUGFS_WITHIN) else { return Vec::new() };
 
     // The table has a heading, and then a number and its answer in each row.
     let rows = table.lines().skip(1).filter_map(|row| row.split_once('\t'));
@@ -139,7 +143,7 @@ fn shown(path: &str) -> Arc<str> {
         ["containers", id, rest @ ..] if id.parse::<u64>().is_ok() => format!("/data/{}", rest.join("/")),
         _ => parts.join("/"),
     };
-    // The container chooses its file names, and they end up in an alarm.
+    // The path is escaped and shortened, because the container chooses its file names and they end up in an alarm.
     let escaped = path.escape_debug().to_string();
     format!("\"{}\"", &escaped[..escaped.floor_char_boundary(PATH_BYTES)]).into()
 }

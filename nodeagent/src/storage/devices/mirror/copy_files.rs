@@ -44,7 +44,8 @@ fn volume_of(folder: &Path) -> Option<VolumeId> {
     number.parse().ok().map(VolumeId)
 }
 
-/// Returns the version that added the copy in `folder`, or `None` for a copy that was never finished.
+/// Returns `BORN` from the name of `folder`: the version of the mirror that added the copy. Returns `None` for a copy
+/// that was never finished.
 pub fn born_of(folder: &Path) -> Option<u64> {
     let path = folder.to_string_lossy();
     let number = path.rsplit('-').next()?;
@@ -66,21 +67,21 @@ pub fn remove(copies: &Path, volume: VolumeId) -> io::Result<()> {
 }
 
 impl Resource {
-    /// Makes the data as large as the order says, and reserves the metadata for it.
+    /// Enlarges the data file to the ordered size, and reserves disk space for the matching metadata.
     pub(super) fn enlarge_files(&self) -> Result<()> {
         let data = File::options().write(true).open(self.data())?;
         if data.metadata()?.len() < self.order.bytes {
             set_len_durably(&data, self.order.bytes).step("enlarge its file")?;
         }
 
-        // DRBD must be able to note on a full disk what it has not written. The bitmap has a bit for each block.
+        // Even on a full disk, DRBD must be able to mark blocks as out of sync. Its bitmap has one bit for each block.
         let metadata = File::options().write(true).open(self.metadata())?;
         let bitmap_bytes = self.order.bytes / BLOCK_BYTES / 8;
         let _ = fallocate(metadata, FallocateFlags::KEEP_SIZE, 0, bitmap_bytes + (1 << 20));
         Ok(())
     }
 
-    /// Makes the files, in place of those of earlier copies.
+    /// Creates the data and metadata files, after removing the earlier copies of this volume.
     pub(super) fn create_files(&self, content: Content) -> Result<()> {
         self.remove_earlier_copies()?;
 
@@ -105,7 +106,8 @@ impl Resource {
 
     fn remove_earlier_copies(&self) -> Result<()> {
         for (volume, folder) in folders(&self.copies)? {
-            // After a recovery the log may not know a later copy, which may have the newest data.
+            // A copy that was added later than this one is kept. After a recovery the log may not know of it, although
+            // it may have the newest data.
             let is_later = born_of(&folder).is_some_and(|born| born > self.born());
             if volume == self.volume && !is_later {
                 fs::remove_dir_all(folder)?;
@@ -117,7 +119,8 @@ impl Resource {
     /// Makes the file `data` in `draft`: an empty one, or a hard link to the data that is adopted from another cluster.
     fn create_data(&self, draft: &Path) -> Result<()> {
         let data = draft.join("data");
-        // An earlier try may have left a link to adopted data, which a new file must not truncate.
+        // An earlier attempt may have left a hard link to adopted data. Creating the file over that link would truncate
+        // the adopted data.
         missing_is_fine(fs::remove_file(&data))?;
         let adopted_folder = self.order.own.as_ref().map_or("", |own| &*own.adopts);
         if adopted_folder.is_empty() {
@@ -134,13 +137,15 @@ impl Resource {
         Ok(())
     }
 
-    /// Formats the loop device of the metadata. Its first state spares DRBD a sync of the whole device, where it can.
+    /// Formats the metadata on its loop device. Where possible, sets an initial state that spares DRBD a sync of the
+    /// whole volume.
     fn write_first_metadata(&self, content: Content, device: &File, device_path: &Path) -> Result<()> {
         self.drbdmeta(device_path, &["create-md"])?;
         match (content, &self.order.seed) {
             (Content::Zeros, _) => {
-                // Both first copies of a volume get the same generation, so DRBD takes them for equal. The highest bit
-                // keeps it from being zero. DRBD uses the lowest for the role of primary.
+                // The two initial copies of a volume compute the same generation, so DRBD treats them as equal. The
+                // highest bit is set so that the generation is never zero. The lowest bit is cleared, because DRBD uses
+                // it to mark a primary.
                 let digest = cluster::model::digest::of(&(self.volume, self.minor)) as u64;
                 let generation = (digest | (1 << 63)) & !1;
                 self.restore_metadata(device_path, &metadata::of_zeros(generation, self.order.bytes))?;
@@ -175,7 +180,8 @@ impl Resource {
 
 fn create_sparse_file(folder: &Path, name: &str, bytes: u64) -> Result<()> {
     let file = File::create(folder.join(name))?;
-    // With Btrfs's checksums, a buffer that changes in flight would leave a block that cannot be read.
+    // `NOCOW` turns off the checksums of Btrfs. If a buffer changed while it was being written, the checksum would be
+    // wrong, and the block could not be read.
     if durability::is_btrfs(folder) {
         ioctl_setflags(&file, IFlags::NOCOW)?;
     }

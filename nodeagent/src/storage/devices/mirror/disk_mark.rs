@@ -1,5 +1,5 @@
-//! Tells the disk of a mirror from whatever else lies at its path, such as the root disk beneath an empty mount point.
-//! The storage's folder gets a random mark when the node first uses it, and the node remembers the mark in its state folder.
+//! Detects that a mirror's folder is not on its usual disk, for example because that disk is not mounted. When a node
+//! first uses a storage, it writes a random mark to the storage's folder, and remembers the mark in its state folder.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -24,7 +24,8 @@ pub fn check(state_dir: &Path, storage: &Storage) -> Result<()> {
     // A storage that is removed and added again may be on another disk, so each registration has a file of its own.
     let remembered_file = remembered_folder(state_dir, &storage.name).join(storage.registered.0.to_string());
     let Some(remembered_mark) = read(&remembered_file)? else {
-        // On a full disk the copies that are there must go on. The next check tries again.
+        // A failure is only logged, because existing copies must keep working on a full disk. The next check tries
+        // again.
         if let Err(error) = mark_and_remember(folder, &remembered_file) {
             tracing::debug!(storage = %storage.name, error = crate::chain(&error), "its disk cannot be marked yet");
         }
@@ -44,7 +45,8 @@ pub fn number(folder: &Path) -> Result<Option<u64>> {
     Ok(mark.map(|mark| cluster::model::digest::of(&mark) as u64))
 }
 
-/// Makes the node take whatever disk it finds next for `storage`. Returns false if it knows no such storage.
+/// Forgets the mark of `storage`, so that the node accepts the next disk that it finds there. Returns false if the node
+/// knows no such storage.
 pub fn forget(state_dir: &Path, storage: &Name) -> io::Result<bool> {
     let folder = remembered_folder(state_dir, storage);
     let entries = match fs::read_dir(&folder) {
@@ -77,13 +79,14 @@ fn mark_and_remember(folder: &Path, remembered_file: &Path) -> Result<()> {
     static MARKING: Mutex<()> = Mutex::new(());
     let _marking = MARKING.lock().unwrap_or_else(PoisonError::into_inner);
 
-    // A mark that is there is kept, because other storages may have the same folder.
+    // An existing mark is kept, because other storages may use the same folder.
     let mark_file = folder.join(MARK);
     let mark = match read(&mark_file)? {
         Some(mark) => mark,
         None => format!("{}\n", uuid::Uuid::new_v4()).into_bytes(),
     };
-    // The disk comes first. If the node remembered a mark that a crash kept from the disk, it would refuse that disk.
+    // The mark is written to the disk first. In the other order, a crash in between would leave the node with a mark
+    // that the disk lacks, and the node would refuse its own disk.
     write(&mark_file, &mark)?;
     write(remembered_file, &mark)?;
     Ok(())

@@ -1,7 +1,7 @@
 //! Carries out one [`Action`] on one copy, with the programs of drbd-utils for DRBD 8.4.
 //!
-//! A copy is two sparse files behind loop devices: the data, and DRBD's metadata. Its resource is in no configuration of the
-//! machine, so the programs and services of an operator leave it alone, and the other way round.
+//! A copy is two sparse files behind loop devices: the data, and DRBD's metadata. Its DRBD resource is not listed in
+//! the machine's DRBD configuration, so it and an operator's own DRBD setup do not affect each other.
 
 use std::fs::{self, File};
 use std::io;
@@ -26,17 +26,21 @@ const PACKAGE: &str = "drbd-utils";
 const PROGRAM_WITHIN: Duration = Duration::from_secs(120);
 /// Time in which the peer's port must answer a probe.
 const PROBE_WITHIN: Duration = Duration::from_secs(2);
-/// Time for a request that DRBD has let pass to show up at its loop device.
-const IDLE_LOOK: Duration = Duration::from_secs(1);
-/// A link counts as broken after a second without a packet and half a second without an answer to a ping.
-const NETWORK: &str =
+/// Pause before each check that the loop devices are idle. A request that DRBD has passed on reaches its loop device
+/// within this time.
+const IDLE_CHECK_PAUSE: Duration = Duration::from_secs(1);
+/// DRBD's network options. DRBD sends a ping after a second without a packet. The link counts as broken if the ping is
+/// not answered within half a second.
+const NETWORK_OPTIONS: &str =
     "--protocol=C --ping-int=1 --ping-timeout=5 --connect-int=1 --cram-hmac-alg=sha256 --verify-alg=crc32c";
-/// A peer whose disk has not taken a write for 10 s is dropped. The buffers allow a sync of 700 MiB/s.
-const LIMITS: &str = "--timeout=25 --ko-count=4 --max-buffers=36864";
-/// A sync leaves holes of this size as they are.
+/// DRBD drops a peer that has not completed a write within 10 s (4 times 2.5 s). The buffers are enough for a sync at
+/// 700 MiB/s.
+const LINK_LIMITS: &str = "--timeout=25 --ko-count=4 --max-buffers=36864";
+/// A sync keeps holes of this size unallocated, instead of filling them with zeros.
 const HOLE_BYTES: u32 = 256 << 10;
 
-/// File in the directory of a copy with the two addresses of its link. drbdsetup names a link by those.
+/// Name of the file in a copy's run directory that holds the two addresses of its link. drbdsetup identifies a link by
+/// these addresses.
 const ENDS: &str = "ends";
 
 /// Checks that the programs are there, and loads the kernel module. Errs with what to install.
@@ -69,7 +73,7 @@ pub struct Resource {
     pub volume: VolumeId,
     /// The folder with the copies of this cluster, on the storage's disk.
     pub copies: PathBuf,
-    /// Its own directory in the run folder.
+    /// The copy's run directory: its own directory in the agent's run folder.
     pub directory: PathBuf,
     pub order: MirrorOrder,
     /// The address of this node.
@@ -81,7 +85,7 @@ impl Resource {
         match action {
             Action::Up { creates } => {
                 let result = self.up(creates);
-                // Half a resource would pass for a device whose disk has failed.
+                // A resource that is only partly set up would look like a device whose disk has failed.
                 if result.is_err() {
                     let _ = self.down();
                 }
@@ -93,7 +97,8 @@ impl Resource {
                 self.enlarge_files()?;
                 Ok(self.enlarge_loop_device().step("enlarge its loop device")?)
             }
-            // The new parts of both files are zeros. DRBD takes that on trust only while it is connected.
+            // The added parts of both data files are zeros, and need no sync. DRBD accepts `--assume-clean` only while
+            // it is connected.
             Action::Resize { is_connected: true } => self.on_device("resize", "--assume-clean"),
             Action::Resize { is_connected: false } => self.on_device("resize", "--assume-peer-has-space"),
             Action::WriteThrough => self.write_through(),
@@ -104,7 +109,8 @@ impl Resource {
             Action::ProbePeer => self.probe_peer(),
             Action::Connect { discards } => self.connect(discards),
             Action::Disconnect | Action::AbortStalledSync => self.on_link("disconnect", &["--force"]),
-            // A primary with a fencing policy has its peer outdate itself first (`conn_try_disconnect` in drbd_nl.c).
+            // Without `--force`, a primary tells its peer to mark itself as outdated before it disconnects. DRBD does
+            // that because a fencing policy is set (`conn_try_disconnect` in drbd_nl.c).
             Action::OutdatePeer => self.on_link("disconnect", &[]),
             Action::Promote { is_alone: true } => self.on_device("primary", "--force"),
             Action::Promote { is_alone: false } => self.on_device("primary", ""),
@@ -164,11 +170,12 @@ impl Resource {
         loop_device::follow_size(&device)
     }
 
-    /// Sets the flag `S` on the data, which makes each later write durable, and flushes the earlier ones.
+    /// Sets the file attribute `S` (synchronous writes) on the data file, which makes each later write durable. Then
+    /// flushes the earlier writes.
     fn write_through(&self) -> Result<()> {
         let file = File::open(self.data())?;
         let flag_result = ioctl_getflags(&file).and_then(|flags| ioctl_setflags(&file, flags | IFlags::SYNC));
-        // A file system without the flag raises an alarm of its own.
+        // A file system that does not support the attribute is no error here, because a separate alarm reports it.
         let is_unsupported = matches!(flag_result, Err(Errno::NOTTY | Errno::OPNOTSUPP));
         if !is_unsupported {
             flag_result.step("set the flags of its file")?;
@@ -178,15 +185,15 @@ impl Resource {
 
     /// Returns the rate of syncs, in bytes a second.
     pub fn sync_rate(&self) -> u64 {
-        // An older leader orders none.
+        // A leader of an older version sends no rate, which arrives as 0.
         if self.order.sync_rate == 0 { StorageSettings::SYNC_RATE } else { self.order.sync_rate }
     }
 
-    /// Returns DRBD's options for syncs. A sync yields half of its rate to a container that uses the disk.
+    /// Returns DRBD's options for syncs. While a container uses the disk, a sync slows down to half of its rate.
     pub(super) fn sync_options(&self) -> [(&'static str, String); 4] {
         let rate = self.sync_rate();
         let in_kib = |bytes: u64| format!("{}k", bytes >> 10);
-        // The flag `S` does not make a new hole durable on Btrfs.
+        // On Btrfs a sync must not punch holes, because the file attribute `S` does not make a new hole durable there.
         let hole_bytes = if durability::is_btrfs(&self.copies) { 0 } else { HOLE_BYTES };
         [
             ("c-max-rate", in_kib(rate)),
@@ -203,7 +210,7 @@ impl Resource {
 
         let has_link = self.device()?.is_some_and(|device| device.link != Link::StandAlone);
         if has_link {
-            let limits: Vec<&str> = LIMITS.split(' ').collect();
+            let limits: Vec<&str> = LINK_LIMITS.split(' ').collect();
             self.on_link("net-options", &limits)?;
         }
         Ok(())
@@ -211,7 +218,8 @@ impl Resource {
 
     /// Returns [`cluster::Seed::generations`].
     pub fn generations(&self) -> Result<Vec<u64>> {
-        // A seed relies on the bitmap for all later writes, and only that of a disconnected device notes every one.
+        // A seed relies on the bitmap to record all later writes. DRBD records every write there only while the device
+        // is disconnected.
         let is_disconnected = self.device()?.is_some_and(|device| device.link == Link::StandAlone);
         if !is_disconnected {
             return Err(StorageError::Busy);
@@ -220,7 +228,7 @@ impl Resource {
         metadata::generations(&output).ok_or(StorageError::Tool { tool: "drbdsetup", output })
     }
 
-    /// Has DRBD begin to compare a part of both copies, and mark the blocks that differ.
+    /// Starts DRBD's comparison of one extent of both copies. DRBD marks the blocks that differ as out of sync.
     pub fn compare(&self, Extent { start, end }: Extent) -> Result<()> {
         self.on_device("verify", &format!("--start={} --stop={}", start / 512, end / 512))
     }
@@ -242,21 +250,21 @@ impl Resource {
         Ok(())
     }
 
-    fn connect(&self, discards: bool) -> Result<()> {
+    fn connect(&self, discards_own_data: bool) -> Result<()> {
         let with_family = |end: SocketAddr| if end.is_ipv4() { format!("ipv4:{end}") } else { format!("ipv6:{end}") };
         let ends = self.ends()?.map(with_family).join(" ");
         fs::write(self.directory.join(ENDS), &ends)?;
 
         let name = self.name();
-        // The secret changes whenever a copy is left alone. So a frozen former primary cannot connect, which would let
-        // its writes go on.
+        // The secret changes whenever the log makes one copy the only current one. So a frozen former primary cannot
+        // reconnect, which would resume its writes.
         let secret = format!("--shared-secret={:032x}", self.order.secret);
         let mut arguments = vec!["connect", &name];
         arguments.extend(ends.split(' '));
-        arguments.extend(NETWORK.split_whitespace());
-        arguments.extend(LIMITS.split(' '));
+        arguments.extend(NETWORK_OPTIONS.split_whitespace());
+        arguments.extend(LINK_LIMITS.split(' '));
         arguments.push(&secret);
-        if discards {
+        if discards_own_data {
             arguments.push("--discard-my-data");
         }
         run_program("drbdsetup", &arguments)?;
@@ -266,7 +274,8 @@ impl Resource {
     /// Makes the writes of a primary fail: detaches its disk, and then ends the freeze.
     fn fail_writes(&self) -> Result<()> {
         let detach_result = if self.has_disk()? { self.detach() } else { Ok(()) };
-        // With its disk, the device would acknowledge the writes. So the kernel's state decides, and not that result.
+        // Resume only if the disk is gone, because a device that still has its disk would acknowledge the writes. The
+        // kernel's state is checked for that, whatever `detach` has returned.
         if self.has_disk()? {
             detach_result?;
             return Err(StorageError::Busy);
@@ -278,11 +287,13 @@ impl Resource {
         Ok(self.device()?.is_some_and(|device| device.disk != Disk::Missing))
     }
 
-    /// Detaches the disk of a primary, which DRBD does only by force. That aborts the requests that the disk still has, and
-    /// the kernel panics if one of them succeeds later (`drbd_request_endio`). So this errs until the disk has answered
-    /// them all.
+    /// Detaches the disk of a primary. Errs while the disk still has open requests.
+    ///
+    /// DRBD detaches a primary only by force, which aborts the open requests. The kernel panics if an aborted request
+    /// succeeds later (`drbd_request_endio`).
     fn detach(&self) -> Result<()> {
-        // `suspend-io` is a change of state, which would hang with the disk. A frozen device can be checked before it.
+        // `suspend-io` would hang if the disk hangs. A frozen device already sends no new requests, so its disk can be
+        // checked first.
         let is_frozen = self.device()?.is_some_and(|device| device.is_frozen);
         if is_frozen {
             self.check_disk_is_idle()?;
@@ -300,15 +311,17 @@ impl Resource {
             return Ok(());
         }
 
-        // DRBD also counts writes that wait for frozen ones, because they overlap or the activity log is full. Those never
-        // reach the disk, and end only after the detach. So the loop devices are asked.
+        // DRBD's counter also includes writes that are queued behind frozen writes, because they overlap or the
+        // activity log is full. Queued writes never reach the disk, and end only after the detach. So check the loop
+        // devices instead.
         let loop_devices = self.loop_devices()?;
         if loop_devices.is_empty() {
             return Err(StorageError::DiskBusy);
         }
-        // They are asked twice. A write that was waiting for its flush at the first look has gone on by the second.
+        // Check twice. A write that waits for its flush is not visible at the first check, but has moved on by the
+        // second.
         for _ in 0..2 {
-            std::thread::sleep(IDLE_LOOK);
+            std::thread::sleep(IDLE_CHECK_PAUSE);
             if !loop_devices.iter().all(|device| loop_device::is_idle(device)) {
                 return Err(StorageError::DiskBusy);
             }

@@ -1,5 +1,6 @@
-//! Tells whether the kernel and the file system beneath a mirror keep what was synced through a power cut. DRBD counts
-//! on writes that a secondary has not flushed, so the file of a copy must obey the flag `S`.
+//! Checks whether synced writes survive a power cut, given the kernel and the file system beneath a mirror. DRBD counts
+//! a write as stored before the secondary has flushed it. So the data file of a copy must obey the file attribute `S`
+//! (synchronous writes).
 
 use std::fs::File;
 use std::path::Path;
@@ -8,7 +9,7 @@ use rustix::fs::{IFlags, ioctl_getflags};
 
 use crate::host::mountinfo;
 
-/// The types that `statfs` returns for the file systems that obey the flag.
+/// The type numbers that `statfs` returns for the file systems that obey the attribute `S`.
 const EXT4: u32 = 0xEF53;
 const XFS: u32 = 0x5846_5342;
 const BTRFS: u32 = 0x9123_683E;
@@ -21,14 +22,14 @@ pub fn is_btrfs(path: &Path) -> bool {
     magic(path) == Some(BTRFS)
 }
 
-/// Whether the file system is one whose files show the room of their uncompressed content.
+/// Whether `path` is on ext4, XFS or Btrfs. These report the allocated size of a file without any compression.
 pub fn is_known(path: &Path) -> bool {
     matches!(magic(path), Some(EXT4 | XFS | BTRFS))
 }
 
 /// Whether each write to the file is durable when it ends.
 pub fn writes_through(path: &Path) -> bool {
-    // The flag means nothing where a sync does not reach the disk.
+    // The attribute has no effect if a sync does not reach the disk.
     if !is_known(path) || hazard(path).is_some() {
         return false;
     }
@@ -36,7 +37,8 @@ pub fn writes_through(path: &Path) -> bool {
     ioctl_getflags(&file).is_ok_and(|flags| flags.contains(IFlags::SYNC))
 }
 
-/// Returns why a power cut may take synced writes in `folder`, with the remedy.
+/// Returns the reason why a power cut may lose synced writes in `folder`, and the remedy. Returns `None` if no such
+/// hazard is found.
 pub fn hazard(folder: &Path) -> Option<String> {
     // The folder need not exist yet. It will be on the file system of its nearest ancestor that does.
     let path = folder.ancestors().find_map(|ancestor| ancestor.canonicalize().ok())?;

@@ -1,4 +1,5 @@
-//! Hands the devices of one mirror storage to the driver. It asks the thread that keeps the copies, and waits for it.
+//! Provides the devices of one mirror storage to the storage driver. It passes each request to the monitor thread,
+//! which manages the copies, and waits for the result.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -22,13 +23,14 @@ use crate::storage::devices::{Engine, Opened};
 use crate::storage::driver::{Health, Storages};
 use crate::storage::error::{Result, StorageError};
 
-/// Time for which a removal waits until the copy is detached, and a reader until it is attached.
+/// Maximum wait for a copy to reach a state: detached for a removal, attached for a reader, demoted after a close.
 const SETTLED_WITHIN: Duration = Duration::from_secs(10);
-/// The room of a copy is reported again when it has changed by this part and by that many bytes.
+/// The disk usage of a copy is reported again when it has changed by at least 1/`USAGE_PART`, and also by at least
+/// `USAGE_BYTES`.
 const USAGE_PART: u64 = 32;
 const USAGE_BYTES: u64 = 16 << 20;
-/// Time after which a check leaves further notes to the next one. Each takes two syncs, and a check that takes long makes
-/// the storage count as stalled.
+/// Time that one storage check may spend on writing peer notes. The remaining notes wait for the next check. Each note
+/// takes two syncs, and a slow check makes the storage count as stalled.
 const NOTES_WITHIN: Duration = Duration::from_millis(100);
 
 /// One storage of kind mirror.
@@ -53,16 +55,22 @@ impl Mirrored {
         Some(data.metadata().ok()?.blocks() * 512)
     }
 
-    /// Returns the copy of `volume`, once the monitor has looked at it under `order`. An earlier look may have found
-    /// it writable or ready under an order that no longer holds.
-    fn copy_under<'s>(&self, shared: &'s Shared, volume: VolumeId, order: &MirrorOrder) -> Option<&'s LocalCopy> {
+    /// Returns the copy of `volume`, but only if the monitor's last look at it used this version of `order`. An earlier
+    /// look may have found the copy writable or ready under an order that no longer holds.
+    fn copy_seen_under_order<'s>(
+        &self,
+        shared: &'s Shared,
+        volume: VolumeId,
+        order: &MirrorOrder,
+    ) -> Option<&'s LocalCopy> {
         let copy = shared.copies.get(&order.port)?;
         let is_up_to_date = copy.id == self.id(volume) && copy.turn_version == order.version;
         is_up_to_date.then_some(copy)
     }
 
-    /// Returns the device once it is primary, or the reason why it will not be. `None` means that it still may be.
-    fn promotion(&self, shared: &Shared, volume: VolumeId) -> Option<Result<PathBuf>> {
+    /// Returns the outcome of the promotion: the device if it is primary, or an error if it cannot become primary.
+    /// Returns `None` while the outcome is still open.
+    fn promotion_outcome(&self, shared: &Shared, volume: VolumeId) -> Option<Result<PathBuf>> {
         if shared.stage == Stage::TakingDown {
             return Some(Err(StorageError::NotPromoted("the node has left".to_owned())));
         }
@@ -73,8 +81,8 @@ impl Mirrored {
             return Some(Err(StorageError::CopyStale));
         }
 
-        let copy = self.copy_under(shared, volume, order)?;
-        // A step that is under way may change the device, so the last look counts only while there is none.
+        let copy = self.copy_seen_under_order(shared, volume, order)?;
+        // A running step may change the device, so the monitor's last look is trusted only while no step runs.
         let is_writable = copy.turn.is_writable && !copy.is_busy;
         if is_writable && !order.is_held_elsewhere {
             return Some(Ok(drbd::device_of(order.port)));
@@ -89,7 +97,7 @@ impl Mirrored {
     fn promotion_timeout(&self, volume: VolumeId) -> StorageError {
         let shared = self.storages.mirrors.lock();
         if let Some(order) = shared.order_of(&self.id(volume))
-            && let Some(copy) = self.copy_under(&shared, volume, order)
+            && let Some(copy) = self.copy_seen_under_order(&shared, volume, order)
             && !copy.last_fault.is_empty()
         {
             return StorageError::NotPromoted(copy.last_fault.clone());
@@ -106,7 +114,8 @@ impl Mirrored {
 
     /// Whether `volume` may be mounted without flushes, because both copies make each write durable by themselves.
     fn writes_through(&self, volume: VolumeId) -> bool {
-        // Only the saved notes count, because they keep an older agent from turning write-through off.
+        // Use the notes that are saved in the run folder, not those in memory. Only saved notes keep an older agent
+        // from turning write-through off after a downgrade.
         let shared = self.storages.mirrors.lock();
         let copy = shared.copies.values().find(|copy| copy.id == self.id(volume));
         let saved_notes = copy.and_then(|copy| copy.saved_notes.clone());
@@ -121,7 +130,7 @@ impl Mirrored {
     fn born_if_readable(&self, shared: &Shared, volume: VolumeId) -> Option<u64> {
         let order = shared.order_of(&self.id(volume))?;
         let own = order.own.as_ref()?;
-        let copy = self.copy_under(shared, volume, order)?;
+        let copy = self.copy_seen_under_order(shared, volume, order)?;
         let has_every_write = own.is_current && copy.turn.state == CopyState::Ready;
         has_every_write.then_some(own.born)
     }
@@ -142,16 +151,18 @@ impl Mirrored {
             let Some(bytes) = self.allocated(volume, born) else { continue };
             let mut shared = mirrors.lock();
             let Some(copy) = shared.copies.get_mut(&port) else { continue };
-            // Small changes are left out, because each report becomes an entry of the log.
+            // Only a large change is reported, because each report becomes an entry of the log.
             let reported = copy.usage.bytes;
             let has_changed_much = bytes.abs_diff(reported) >= USAGE_BYTES.max(reported / USAGE_PART);
-            if reported == 0 || has_changed_much {
+            let is_first_report = reported == 0;
+            if is_first_report || has_changed_much {
                 copy.usage.bytes = bytes;
             }
         }
     }
 
-    /// Stamps the disk if that is due, and returns it. Also notes beside each copy what it knows of the other one.
+    /// Writes a new stamp to the disk if one is due, and returns the disk's mark and stamps. Also writes a peer note
+    /// beside each attached copy, which describes the other copy of the mirror.
     fn stamp_disk(&self) -> Result<MirrorDisk> {
         let mut stamps_in_use = Vec::new();
         let mut peer_notes = Vec::new();
@@ -172,10 +183,10 @@ impl Mirrored {
             let is_attached = !matches!(copy.turn.state, CopyState::Unknown | CopyState::Failed(_));
             if is_attached {
                 let data = copy_files::data_of(&self.copies(), *volume, own.born);
-                peer_notes.push((data, order.peer.as_ref().map(Into::into)));
+                peer_notes.push((data, order.peer.as_ref().map(Peer::from)));
             }
         }
-        // The disk may hang, and must not hold up the monitor.
+        // Release the lock before writing, so that a disk that hangs does not block the monitor.
         drop(shared);
 
         write_peer_notes(peer_notes);
@@ -183,18 +194,18 @@ impl Mirrored {
     }
 }
 
-/// Notes each peer beside the data of its copy, until the writes have taken [`NOTES_WITHIN`].
+/// Writes each peer note beside the data file of its copy. Stops early once the writes have taken [`NOTES_WITHIN`].
 fn write_peer_notes(notes: Vec<(PathBuf, Option<Peer>)>) {
-    let mut spent = Duration::ZERO;
+    let mut time_writing = Duration::ZERO;
     for (data, peer) in notes {
         let began = Instant::now();
-        // An error is ignored: a note that cannot be written only makes an adoption ask the operator.
-        let result = orphans::note_peer(&data, peer);
-        let was_unchanged = matches!(result, Ok(false));
-        if !was_unchanged {
-            spent += began.elapsed();
+        // A failed write counts towards the time limit, and is otherwise ignored: without the note, an adoption merely
+        // has to ask the operator.
+        let has_tried_to_write = orphans::note_peer(&data, peer).unwrap_or(true);
+        if has_tried_to_write {
+            time_writing += began.elapsed();
         }
-        if spent >= NOTES_WITHIN {
+        if time_writing >= NOTES_WITHIN {
             break;
         }
     }
@@ -236,7 +247,8 @@ impl Engine for Mirrored {
 
         let room = rustix::fs::statvfs(self.copies()).ok()?;
         let mut allocated = self.allocated(volume, born);
-        // Other file systems may compress a file, and then its room says nothing about the unwritten part.
+        // An unknown file system may compress files. The allocated size then does not show how much of the volume is
+        // still unwritten.
         if allocated.is_some() && !durability::is_known(&self.folder) {
             allocated = None;
         }
@@ -257,7 +269,8 @@ impl Engine for Mirrored {
         Ok(())
     }
 
-    /// The log orders the holders of a mirror, so the turn does not matter.
+    /// Waits until this node's copy is primary. `turn` is only passed on, because the log already decides which node
+    /// may write to a mirror.
     fn open(&self, volume: VolumeId, turn: u64, _bytes: u64, progress: &Progress) -> Result<Opened> {
         progress.waits_for("the cluster to confirm that its copy on this node is current");
         let mirrors = &self.storages.mirrors;
@@ -265,10 +278,10 @@ impl Engine for Mirrored {
             shared.wanted.insert(self.id(volume));
             shared.last_start_at = Some(Instant::now());
         });
-        // A step of this copy may be waiting for other starts, and must go on now.
+        // Wake the steps that wait in `yield_to_starts`. A step of this copy must not wait any longer.
         mirrors.start_asked.notify_all();
 
-        let promotion = match mirrors.wait_for(PROMOTED_WITHIN, |shared| self.promotion(shared, volume)) {
+        let promotion = match mirrors.wait_for(PROMOTED_WITHIN, |shared| self.promotion_outcome(shared, volume)) {
             Some(promotion) => promotion,
             None => Err(self.promotion_timeout(volume)),
         };
@@ -281,9 +294,10 @@ impl Engine for Mirrored {
         }
     }
 
-    /// A copy that has lost its turn is detached, and its mount fails.
+    /// Returns whether the copy is still primary. If another node has taken over meanwhile, this copy is detached, and
+    /// its mount fails.
     fn renew(&self, volume: VolumeId, opened: &mut Opened, turn: u64) -> Result<bool> {
-        let promotion = self.storages.mirrors.wait_for(SETTLED_WITHIN, |shared| self.promotion(shared, volume));
+        let promotion = self.storages.mirrors.wait_for(SETTLED_WITHIN, |shared| self.promotion_outcome(shared, volume));
         opened.turn = turn;
         let is_still_primary = matches!(promotion, Some(Ok(_)));
         Ok(is_still_primary)
@@ -298,12 +312,12 @@ impl Engine for Mirrored {
         Ok((Opened { device, ..Opened::default() }, Some(handle)))
     }
 
-    /// Both copies grow when the log says so.
+    /// Does nothing: the monitor enlarges each copy when the leader orders a larger size.
     fn grow(&self, _volume: VolumeId, _bytes: u64) -> Result<()> {
         Ok(())
     }
 
-    /// Waits for the end of the role of primary, so that the next holder need not disconnect.
+    /// Waits until the copy is demoted to secondary, so that the next holder can be promoted without a disconnect.
     fn close(&self, volume: VolumeId, opened: &Opened) -> Result<()> {
         let was_read_only = opened.turn == 0;
         if was_read_only {
@@ -343,7 +357,7 @@ impl Engine for Mirrored {
     fn remove(&self, volume: VolumeId) -> Result<()> {
         let id = self.id(volume);
         let is_detached = self.storages.mirrors.wait_until(SETTLED_WITHIN, |shared| {
-            // Before the first orders nobody knows whether the cluster still needs the copy.
+            // Until the first orders arrive, the agent does not know whether the cluster still needs the copy.
             let Some(orders) = &shared.orders else { return false };
             let has_copy = shared.copies.values().any(|copy| copy.id == id);
             !orders.contains_key(&id) && !has_copy

@@ -23,14 +23,14 @@ pub(super) struct LocalCopy {
     pub keeper: Keeper,
     /// The notes as they were last written to the run folder.
     pub saved_notes: Option<Notes>,
-    /// A thread carries out a step, or a task that allows no step beside it.
+    /// Whether a thread is running a step or an exclusive task on the copy. Nothing else begins meanwhile.
     pub is_busy: bool,
     pub frozen_since: Option<Instant>,
-    /// The result of the last look.
+    /// The keeper's result at the monitor's last look: the copy's state, its next step, and its request to the leader.
     pub turn: Turn,
     /// The version of the order at that look.
     pub turn_version: u64,
-    /// Why its last step has failed; empty if it has not.
+    /// The error of its last step; empty if that step succeeded.
     pub last_fault: String,
     /// The size of its device while either node has it as primary, and otherwise 0.
     pub device_bytes: u64,
@@ -59,8 +59,9 @@ struct Saved {
 impl Saved {
     fn text(&self) -> serde_json::Result<String> {
         let text = serde_json::to_string(self)?;
-        // The agent of 0.4.0 would turn off write-through beneath a mount without flushes. It refuses to touch a device
-        // whose notes it cannot read, so such notes get another key.
+        // An agent of version 0.4.0 would turn write-through off, which is unsafe for a volume that is mounted without
+        // flushes. That agent leaves a device alone if it cannot parse its notes. So these notes are stored under a key
+        // that it does not know.
         if self.notes.skips_flushes {
             return Ok(text.replacen(r#""notes":"#, r#""notes_without_flushes":"#, 1));
         }
@@ -95,17 +96,18 @@ impl LocalCopy {
         let directory = copy_directory(storages, port);
         make_folder(&directory, 0o700)?;
         let saved = Saved { id: self.id.clone(), generation: storages.generation, notes: self.keeper.notes.clone() };
-        // The rename keeps the next agent from finding half a file. It would take the device for somebody else's.
+        // Write and rename, so that the next agent never finds half a file. With unreadable notes it would treat the
+        // device as foreign.
         fs::write(directory.join("notes.new"), saved.text()?)?;
         fs::rename(directory.join("notes.new"), directory.join("notes"))?;
         self.saved_notes = Some(saved.notes);
         Ok(())
     }
 
-    /// Takes DRBD's estimate of the time that a sync still needs, if a new one is due.
+    /// Updates `usage.seconds_left` from DRBD's estimate for the running sync, if an update is due. Resets it when no
+    /// sync runs.
     pub fn update_time_left(&mut self, device: Option<&Device>) {
-        let is_syncing = matches!(self.turn.state, CopyState::Syncing(_));
-        let Some(device) = device.filter(|_| is_syncing) else {
+        let (Some(device), CopyState::Syncing(_)) = (device, &self.turn.state) else {
             self.usage.seconds_left = 0;
             self.estimated_at = Instant::now();
             return;
@@ -118,12 +120,13 @@ impl LocalCopy {
         }
     }
 
-    /// Whether its writes go on as soon as the log has it as the only current copy.
+    /// Whether its writes are frozen until the log records this copy as the only current one.
     pub fn waits_for_log(&self) -> bool {
         self.frozen_since.is_some() && self.turn.ask == Some(MirrorAsk::Alone)
     }
 
-    /// Whether a device with its number is not ours. The agent saves `born` before it attaches a device.
+    /// Whether a DRBD device with this copy's number, if one exists, was created by something else. The agent saves
+    /// `born` before it attaches a device, so a device without a saved `born` is not the agent's.
     pub fn is_foreign(&self) -> bool {
         self.saved_notes.as_ref().is_none_or(|notes| notes.born == 0)
     }

@@ -1,6 +1,6 @@
-//! Reads the bitmap and the activity log of an attached copy, which drbdmeta refuses to do, and writes the metadata of a
-//! new one in the text of `drbdmeta restore-md`. Sources: `drbd_md_set_sector_offsets` in drbd_nl.c, and
-//! `al_transaction_on_disk` in drbd_actlog.c.
+//! Reads and writes DRBD's metadata. Reads the bitmap and the activity log of an attached copy directly, because
+//! drbdmeta refuses to. Produces the metadata of a new copy as input for `drbdmeta restore-md`.
+//! Sources: `drbd_md_set_sector_offsets` in drbd_nl.c, and `al_transaction_on_disk` in drbd_actlog.c.
 
 use std::fs::File;
 use std::io;
@@ -22,14 +22,15 @@ const TRANSACTION_MAGIC: [u8; 4] = 0x69CB_65A2_u32.to_be_bytes();
 const EXTENTS_AT: usize = 164;
 /// The size of an active extent, which is a range that the primary has written to lately.
 const ACTIVE_EXTENT_BYTES: u64 = 4 << 20;
-/// The bytes that one word of the bitmap stands for.
+/// The number of bytes of the volume that one 64-bit word of the bitmap covers.
 const WORD_BYTES: u64 = 64 * BLOCK_BYTES;
-/// Flags of a copy that is consistent and up to date, and of one that is not. Both have a clean activity log.
+/// DRBD's metadata flags for an up-to-date copy and for an inconsistent copy. Both values mark the activity log as
+/// clean.
 const UP_TO_DATE: u32 = 0x91;
 const INCONSISTENT: u32 = 0x80;
 
-/// Passes each word of the bitmap that has a bit set to `take`, after the offset of the word's first block in the
-/// volume. `bytes` is the size of the volume.
+/// Calls `take(offset, word)` for each word of the bitmap that is not zero. `offset` is the position in the volume of
+/// the word's first block. `bytes` is the size of the volume.
 pub fn read_bitmap(metadata: &Path, bytes: u64, mut take: impl FnMut(u64, u64)) -> io::Result<()> {
     let mut file = Blocks::open(metadata)?;
     // The bitmap has one bit for each block of the volume. Direct I/O reads it in whole blocks.
@@ -50,14 +51,16 @@ pub fn read_bitmap(metadata: &Path, bytes: u64, mut take: impl FnMut(u64, u64)) 
     Ok(())
 }
 
-/// Returns extents that cover all that the copy counts as out of sync. `bytes` is the size of the volume.
+/// Returns extents that cover every block that the copy counts as out of sync. `bytes` is the size of the volume.
 pub fn changed(metadata: &Path, bytes: u64, is_source: bool) -> io::Result<Vec<Extent>> {
     let mut file = Blocks::open(metadata)?;
     let activity_log = file.read(ACTIVITY_LOG)?;
-    // In the extents that the source writes to, the bitmap on disk lags behind. So those count as a whole.
+    // The bitmap on disk is not up to date for the extents that the source is writing to. So each active extent counts
+    // as changed in full.
     let mut changed = if is_source { active_extents(activity_log, bytes) } else { Vec::new() };
 
-    // Each word with a mark counts as a whole too. Neighbours are joined at once, which keeps the list short.
+    // If any bit of a word is set, all 64 blocks of the word count as changed. Adjacent ranges are joined at once, to
+    // keep the list short.
     read_bitmap(metadata, bytes, |start, _| match changed.last_mut() {
         Some(last) if last.end == start => last.end += WORD_BYTES,
         _ => changed.push(Extent { start, end: start + WORD_BYTES }),
@@ -65,7 +68,8 @@ pub fn changed(metadata: &Path, bytes: u64, is_source: bool) -> io::Result<Vec<E
     Ok(extents::joined(changed, 0))
 }
 
-/// Returns the extents that the transactions in `activity_log` name. One beyond the volume's `bytes` is empty.
+/// Returns the extents that the transactions in `activity_log` name. `bytes` is the size of the volume. An extent that
+/// lies beyond it is returned as an empty range.
 fn active_extents(activity_log: &[u8], bytes: u64) -> Vec<Extent> {
     let mut active = Vec::new();
     for transaction in activity_log.chunks(BLOCK_BYTES as usize) {
@@ -89,13 +93,15 @@ pub fn generations(output: &str) -> Option<Vec<u64>> {
     }
     let [current, bitmap, older, oldest] = numbers[..] else { return None };
 
-    // A copy that has not written alone yet has no generation for its bitmap, and will take its current one for that.
+    // A copy has no bitmap generation until it first writes without its peer. DRBD will then use the current generation
+    // as the bitmap generation.
     let bitmap_since = if bitmap == 0 { current } else { bitmap };
-    // DRBD uses the lowest bit for the role of primary.
+    // The lowest bit is cleared, because DRBD uses it to mark a primary.
     Some(vec![bitmap_since & !1, older, oldest])
 }
 
-/// Returns what the superblock of a copy that is not attached says of its content; `None` if it has none.
+/// Reads the generations and flags from the superblock of a copy that is not attached. Returns `None` if there is no
+/// valid superblock.
 /// Sources: `meta_data_on_disk` in drbd_main.c, and the flags `MDF_…` in drbd.h.
 pub fn superblock(metadata: &Path) -> Option<FoundCopy> {
     /// DRBD 8.4 writes the second number while the activity log is in use.
@@ -131,10 +137,14 @@ pub fn of_zeros(generation: u64, bytes: u64) -> String {
     text([generation, 0, 0], UP_TO_DATE, bytes)
 }
 
-/// Returns the metadata of a copy that lacks what [`mark`] sets. DRBD adds what the source has written since, and sends
-/// nothing else. If the source has changed its generation meanwhile, the common history leads to a full sync.
+/// Returns the metadata of a new copy that needs only a partial sync, or `None` if the seed cannot be used.
+///
+/// DRBD then sends the blocks that [`mark`] has set in the bitmap, and those that the source has written since the seed
+/// was made. If the source has changed its generation meanwhile, DRBD finds the seed in its history and does a full
+/// sync.
 pub fn of_seed(seed: &Seed, bytes: u64) -> Option<String> {
-    // At such a size DRBD clears the last word of a bitmap that it loads, and the sync would skip those blocks.
+    // If the volume ends exactly at a word boundary, DRBD clears the last word when it loads the bitmap. The sync would
+    // then skip the blocks of that word.
     if bytes.is_multiple_of(WORD_BYTES) {
         return None;
     }
@@ -142,7 +152,8 @@ pub fn of_seed(seed: &Seed, bytes: u64) -> Option<String> {
     Some(text(generations, INCONSISTENT, bytes))
 }
 
-/// Sets the bits of `lacking`. drbdmeta 9.22 would silently restore only those of the first TiB (`assign_32_of_64bit`).
+/// Marks the extents `lacking` as out of sync in the bitmap. This writes the bitmap directly, because drbdmeta 9.22
+/// would silently restore only the bits of the first TiB (`assign_32_of_64bit`).
 pub fn mark(metadata: &File, lacking: &[Extent], bytes: u64) -> io::Result<()> {
     // Each extent of the volume becomes a range of whole words in the bitmap, of 8 bytes each.
     let mut bitmap_ranges = Vec::new();

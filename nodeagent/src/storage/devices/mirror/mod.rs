@@ -1,6 +1,8 @@
-//! The engine of the kind mirror. One thread looks at DRBD, asks [`decide::mirror::Keeper`] for the next step of each
-//! copy, and reports to the leader. It touches no disk: each step has a thread of its own, because a disk or a frozen
-//! device may hold it for ever. This file has the state that those threads share with the rest of the agent.
+//! The storage engine for mirrors. This file has the state that its threads share with the rest of the agent.
+//!
+//! The *monitor* thread reads DRBD's state, asks [`decide::mirror::Keeper`] for the next *step* of each copy, and
+//! reports to the leader. One such pass is called a *look*. The monitor touches no disk. Each step runs on a thread of
+//! its own, because a disk or a frozen device may block it for ever.
 
 pub mod disk_mark;
 mod local_copy;
@@ -36,9 +38,9 @@ use crate::storage::error::Result;
 
 /// The monitor and its threads log under the name of this module.
 const LOG_TARGET: &str = module_path!();
-/// Time for which a start waits for its copy, with the log's answer.
+/// Maximum time that a container's start waits for the promotion of its copy, including the wait for the log.
 const PROMOTED_WITHIN: Duration = Duration::from_secs(90);
-/// Time after the last start for which copies that nobody needs are not promoted.
+/// The promotion of a copy that nobody needs is put off until no container has started for this long.
 const YIELDS_FOR: Duration = Duration::from_secs(5);
 
 /// A mirror's volume, and the name of its storage.
@@ -49,7 +51,7 @@ pub trait Host: Send + Sync {
     /// Returns the address at which other nodes reach this one.
     fn address(&self) -> Option<IpAddr>;
 
-    /// Returns the addresses of the members, from which `address` follows.
+    /// Returns the addresses of the control plane's members. The route to them determines `address`.
     fn members(&self) -> Vec<String>;
 
     /// Sends SIGKILL to the workload with that cgroup.
@@ -64,7 +66,7 @@ pub struct Mirrors {
     changed: Condvar,
     /// Notified when a start has asked for its volume.
     start_asked: Condvar,
-    /// Where the marks of disks are remembered. Without it none are checked.
+    /// The folder in which the marks of disks are remembered. If it is `None`, disks are not checked.
     state_dir: Option<PathBuf>,
     stamps: stamps::Stamps,
 }
@@ -153,13 +155,15 @@ impl Mirrors {
 
     /// Waits until `find` returns something, and returns that. Returns `None` after `limit`.
     fn wait_for<T>(&self, limit: Duration, mut find: impl FnMut(&Shared) -> Option<T>) -> Option<T> {
-        let mut value = None;
-        let guard = self.changed.wait_timeout_while(self.lock(), limit, |shared| {
-            value = find(shared);
-            value.is_none()
-        });
-        drop(guard);
-        value
+        let mut shared = self.lock();
+        let began = Instant::now();
+        loop {
+            if let Some(value) = find(&shared) {
+                return Some(value);
+            }
+            let time_left = limit.checked_sub(began.elapsed())?;
+            (shared, _) = self.changed.wait_timeout(shared, time_left).ok()?;
+        }
     }
 
     /// Waits for at most `limit` until `condition` holds, and returns whether it does.
@@ -167,8 +171,10 @@ impl Mirrors {
         self.wait_for(limit, |shared| condition(shared).then_some(())).is_some()
     }
 
-    /// Waits while containers are being started, until it is this one's turn. After the loss of a node all its peers'
-    /// copies would be promoted at once, each with several programs, and the first start would end as late as the last.
+    /// Delays a step of the copy `id` while other containers are being started, for at most `limit`.
+    ///
+    /// After the loss of a node, all copies that were mirrored with it need a promotion, and each promotion runs
+    /// several programs. If all ran at once, the first container would start as late as the last.
     fn yield_to_starts(&self, id: &Id, limit: Duration) {
         let began = Instant::now();
         let mut shared = self.lock();
@@ -178,7 +184,7 @@ impl Mirrors {
             if quiet_since.elapsed() >= YIELDS_FOR {
                 return;
             }
-            // Now a start waits for this very copy, or the node waits for it in order to leave.
+            // Stop waiting if a start now needs this copy, or if the node is leaving.
             let is_awaited = shared.wanted.contains(id) || shared.stage != Stage::Staying;
             if is_awaited || began.elapsed() >= limit {
                 return;

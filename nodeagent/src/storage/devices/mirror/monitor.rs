@@ -18,7 +18,7 @@ use super::{Host, Id, Mirrors, Shared, copy_directory, drbd, mount_key, proc_drb
 use crate::host::starters;
 use crate::storage::driver::Storages;
 
-/// Interval of looks at DRBD. Writes stand still for this much longer when a link breaks.
+/// Interval at which DRBD's state is read. When a link breaks, the freeze of writes is noticed up to this much later.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Interval at which the copies are judged while neither DRBD's states nor the orders change.
 const UNCHANGED_EVERY: Duration = Duration::from_millis(500);
@@ -26,13 +26,13 @@ const UNCHANGED_EVERY: Duration = Duration::from_millis(500);
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// Interval at which the thread of a node without mirrors checks whether the agent has ended.
 const UNUSED_EVERY: Duration = Duration::from_secs(30);
-/// Writes that are frozen for longer wait for a log that this node does not reach.
+/// Writes that are frozen for longer than this are assumed to wait for the log, which this node cannot reach.
 const LONG_FROZEN: Duration = Duration::from_secs(2);
-/// A device that has not answered for this long, without waiting for the log, is taken to hang for good.
+/// A device counts as hung when it has not answered for this long. Time spent waiting for the log does not count.
 const HANGS_AFTER: Duration = Duration::from_secs(30);
 
 impl Mirrors {
-    /// Keeps the copies until `report` returns false. Needs a thread of its own.
+    /// Runs the monitor's loop until `report` returns false. Needs a thread of its own.
     pub fn monitor(&self, storages: &Storages, host: &Arc<dyn Host>, report: impl Fn(Input) -> bool) {
         let adopted = local_copy::adopt_all(storages);
         self.lock().copies = adopted;
@@ -51,14 +51,15 @@ impl Mirrors {
                 own_address.refresh(host.as_ref());
             }
 
-            // DRBD is read under the lock, so the orders of this look are older than its state. Otherwise a request
-            // could name a version that the copy has not been seen in, and undo a newer decision.
+            // Read DRBD's state under the lock, so that no new order can arrive after the read. Otherwise a request to
+            // the leader could combine an old state with the version of a newer order, and undo the newer decision.
             let mut shared = self.lock();
             let is_report_due = shared.needs_look || report_at <= Instant::now();
             shared.needs_look = false;
             let drbd_state = proc_drbd::read().ok();
             let is_look_due = is_report_due || looked_at.elapsed() >= UNCHANGED_EVERY;
-            if !is_look_due && drbd_state.as_ref().is_some_and(|state| !proc_drbd::differ(state, &last_drbd_state)) {
+            let has_drbd_changed = drbd_state.as_ref().is_none_or(|state| proc_drbd::differ(state, &last_drbd_state));
+            if !is_look_due && !has_drbd_changed {
                 continue;
             }
 
@@ -106,9 +107,10 @@ struct OwnAddress {
 }
 
 impl OwnAddress {
-    /// Chooses the address again if the members have changed, or if it is no longer one that peers can reach.
+    /// Chooses the address again if the members have changed, or if peers can no longer reach the current address.
     fn refresh(&mut self, host: &dyn Host) {
-        // While the members' addresses were outdated, the route to them may have led through another network.
+        // The current address was chosen by the route to the old member addresses, which may have led through another
+        // network.
         let members = host.members();
         if members != self.members {
             self.members = members;
@@ -124,8 +126,8 @@ impl OwnAddress {
     }
 }
 
-/// Looks at every copy once, and returns the reports about them. The caller's lock keeps orders and the ends of steps
-/// from coming in between.
+/// Looks at every copy once, and returns the reports about them. The caller holds the lock, so no new order and no
+/// result of a step can arrive meanwhile.
 fn look_at_copies(
     storages: &Storages,
     host: &Arc<dyn Host>,
@@ -151,7 +153,8 @@ fn look_at_copies(
         measure_device(port, copy, order, devices.get_mut(&port));
         let device = devices.get(&port);
 
-        // A copy without an order is kept until its device is down, or nobody would take that device down.
+        // Forget a copy without an order only when its device is down and no step runs. If it were forgotten earlier,
+        // nobody would take the device down.
         let has_own_device = device.is_some() && !copy.is_foreign();
         if ordered.is_none() && !has_own_device && !copy.is_busy {
             let _ = fs::remove_dir_all(copy_directory(storages, port));
@@ -172,7 +175,8 @@ fn look_at_copies(
     findings
 }
 
-/// Sets the size of a device that is in use, in `copy` and in `device`. DRBD's state does not show it.
+/// Measures the size of a device that is in use, because `/proc/drbd` does not show it. Stores the size in both `copy`
+/// and `device`.
 fn measure_device(port: u32, copy: &mut LocalCopy, order: Option<&MirrorOrder>, device: Option<&mut Device>) {
     let Some(device) = device.filter(|device| device.is_primary || device.is_peer_primary) else {
         copy.device_bytes = 0;
@@ -221,7 +225,8 @@ fn finding_of(copy: &LocalCopy, order: &MirrorOrder, address: Option<IpAddr>) ->
     MirrorFinding {
         volume,
         storage,
-        // A busy copy has not seen the newest order. With that order's version, its request could undo a decision.
+        // Report the version that the keeper has seen, which for a busy copy may not be the newest. An old request that
+        // carried the newest version could undo a decision of the leader.
         version: copy.turn_version,
         state: copy.turn.state.clone(),
         address: address.map(|ip| ip.to_string()).unwrap_or_default().into(),
@@ -238,8 +243,8 @@ fn frozen_storages(shared: &Shared) -> BTreeSet<Name> {
     for copy in shared.copies.values() {
         let Some(frozen_since) = copy.frozen_since else { continue };
         let frozen_for = frozen_since.elapsed();
-        // A device that stays frozen for another reason is left out, or its neighbours would have neither health checks
-        // nor a stop grace until the node reboots.
+        // A hung device does not make its storage count as frozen. Otherwise the other containers on that storage would
+        // get neither health checks nor a stop grace until the node reboots.
         let hangs_for_good = frozen_for >= HANGS_AFTER && !copy.waits_for_log();
         if frozen_for > LONG_FROZEN && !hangs_for_good {
             let (_, storage) = &copy.id;
@@ -255,7 +260,8 @@ fn check_for_hangs(storages: &Storages, shared: &Shared) -> BTreeMap<(ContainerI
     let mut hung = BTreeMap::new();
     for copy in shared.copies.values() {
         let mount = mount_key(&copy.id);
-        // If this wait counted, the end of a long loss of quorum would move the container just as its writes go on.
+        // Waiting for the log does not count as a hang. Otherwise, after a long loss of quorum, the container would be
+        // moved just as its writes resume.
         if copy.waits_for_log() {
             storages.mounts.excuse(&mount);
             continue;

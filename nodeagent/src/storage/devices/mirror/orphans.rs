@@ -1,5 +1,5 @@
-//! Keeps beside each copy what a new cluster needs to adopt it, and finds the copies of other clusters.
-//! An adopted copy is a hard link to the old one's data, so a failed adoption leaves the old one where it was.
+//! Stores beside each copy the files that a new cluster needs to adopt it, and finds the copies of other clusters. An
+//! adopted copy is a hard link to the original data file, so a failed adoption leaves the original in place.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -24,7 +24,7 @@ const PEER: &str = "peer";
 const ANSWER_BYTES: usize = 2 << 20;
 const ANSWER_COPIES: usize = 500;
 
-/// Writes `text` unless the file has it. Returns whether it has written.
+/// Replaces the content of `file` with `text`, unless it is the same already. Returns whether the file was written.
 fn update(file: &Path, text: &[u8]) -> io::Result<bool> {
     if fs::read(file).is_ok_and(|present| present == text) {
         return Ok(false);
@@ -41,18 +41,20 @@ fn update(file: &Path, text: &[u8]) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Notes the other copy beside the one with `data`. Returns whether the note has changed.
+/// Writes the peer note, which describes the mirror's other copy, beside the data file `data`. Returns whether the note
+/// has changed.
 pub fn note_peer(data: &Path, peer: Option<Peer>) -> io::Result<bool> {
     let file = data.with_file_name(PEER);
     let result = update(&file, &serde_json::to_vec(&peer)?);
-    // Without a note an adoption asks the operator, but it would believe an old one.
+    // If the update fails, remove the old note. An adoption would trust an outdated note, whereas without a note it
+    // asks the operator.
     if result.is_err() {
         let _ = fs::remove_file(&file);
     }
     result
 }
 
-/// Writes each definition beside the copies of its container, or removes it if it is empty.
+/// Writes each container's definition beside its copies. An empty definition removes the file.
 pub fn write_definitions(copies: &Path, definitions: &BTreeMap<u64, String>) -> Result<()> {
     for (VolumeId(container), folder) in copy_files::folders(copies).step("list the copies")? {
         let Some(definition) = definitions.get(&container) else { continue };
@@ -67,13 +69,14 @@ pub fn write_definitions(copies: &Path, definitions: &BTreeMap<u64, String>) -> 
     Ok(())
 }
 
-/// Returns the folder `copies` above the folder of a copy. It has one folder for each cluster and storage.
+/// Returns the top-level folder `copies`, two levels above the folder of a copy. It has one subfolder for each cluster
+/// and storage.
 pub fn top_of(copy: &Path) -> &Path {
     copy.ancestors().nth(2).unwrap_or(copy)
 }
 
-/// Returns one page of the copies that other clusters have beside `own_copies`, the folder of `cluster`. The page
-/// begins behind the volume `after`.
+/// Returns one page of the copies that belong to other clusters. `own_copies` is the folder of `cluster`, and the
+/// folders beside it are searched. The page has only volumes with a number above `after`.
 pub fn find(own_copies: &Path, cluster: &str, after: u64) -> Result<OrphansFound> {
     let top = own_copies.with_file_name("");
     let mut folders = foreign_folders(&top, cluster)?;
@@ -86,7 +89,7 @@ pub fn find(own_copies: &Path, cluster: &str, after: u64) -> Result<OrphansFound
         if volume <= after {
             continue;
         }
-        // A page ends only between two volumes, because the next one begins behind its last volume.
+        // All copies of a volume go on the same page, because the next page begins with the next volume.
         let is_full = page_bytes > ANSWER_BYTES || page.copies.len() >= ANSWER_COPIES;
         let is_next_volume = page.copies.last().is_some_and(|last| last.volume < volume);
         if is_full && is_next_volume {

@@ -27,7 +27,7 @@ pub fn read() -> io::Result<String> {
     Ok(text)
 }
 
-/// Whether a device of that state is connected, or may connect by itself.
+/// Whether any device in `state`, the text of `/proc/drbd`, is connected or may connect by itself.
 pub fn has_links(state: &str) -> bool {
     let mut connection_states = state.split(" cs:").skip(1);
     connection_states.any(|connection| !connection.starts_with("StandAlone"))
@@ -39,7 +39,7 @@ pub fn differ(one: &str, other: &str) -> bool {
     one != other && one.lines().filter(is_header).ne(other.lines().filter(is_header))
 }
 
-/// Whether the state shows that no request of that device is at its disk, or waits for it.
+/// Whether `state` shows that the device `minor` has no open request to its local disk.
 pub fn is_disk_unused(state: &str, minor: u32) -> bool {
     let header = format!("{minor}: cs:");
     let mut lines_from_header = state.lines().skip_while(|line| !line.trim_start().starts_with(&header));
@@ -126,8 +126,8 @@ fn parse_counters(words: &[&str], device: &mut Device) {
         device.out_of_sync = kib << 10;
     }
 
-    // After a flush that has failed, DRBD calls the disk up to date and never flushes it again (`drbd_flush`). Only its
-    // write ordering shows that, which is then no longer `f`. Such a secondary counts as failed.
+    // After a failed flush, DRBD still reports the disk as up to date, but never flushes it again (`drbd_flush`). The
+    // only sign is that the write ordering `wo` is no longer `f`. The disk of such a secondary is treated as missing.
     let has_stopped_flushing = field(words, "wo:").is_some_and(|ordering| ordering != "f");
     if has_stopped_flushing && !device.is_primary {
         device.disk = Disk::Missing;

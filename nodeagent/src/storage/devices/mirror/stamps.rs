@@ -1,5 +1,8 @@
-//! Reads and writes the stamps of a mirror's disk, which tell it from an older image of itself. Each cluster and storage
-//! has a file beside its copies. It is one sector that is overwritten in place, so that it works on a full disk.
+//! Reads and writes the stamps of a mirror's disk. A stamp is a number that is written to the disk from time to time
+//! and recorded in the log. An older image of the disk lacks the recent stamps, and is recognized by that.
+//!
+//! Each cluster and storage has a file of stamps beside its copies. The file is one sector that is overwritten in
+//! place, so that stamping works on a full disk.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -32,7 +35,7 @@ fn file_of(copies: &Path) -> PathBuf {
     copies.with_added_extension("stamps")
 }
 
-/// Returns the disk of a folder of copies. It has no stamps if it has no mark.
+/// Returns the mark and the stamps of the disk that holds `copies`. Both are empty if the disk has no mark.
 pub fn read(copies: &Path) -> Result<MirrorDisk> {
     let storage_folder = copies.ancestors().nth(2).unwrap_or(copies);
     let Some(mark) = disk_mark::number(storage_folder)? else {
@@ -65,15 +68,17 @@ fn write(copies: &Path, disk: &MirrorDisk) -> io::Result<()> {
 }
 
 impl Stamps {
-    /// Returns the disk, with a new stamp if one is due. `in_use` has the stamps that the log knows for the copies in use.
-    pub fn renew(&self, copies: &Path, in_use: &[u64]) -> Result<MirrorDisk> {
+    /// Writes a new stamp if one is due, and returns the disk's mark and stamps. `logged_stamps` are the stamps that
+    /// the log has recorded for the copies in use.
+    pub fn renew(&self, copies: &Path, logged_stamps: &[u64]) -> Result<MirrorDisk> {
         let slot = self.slot_of(copies);
         let mut last_stamp = slot.lock().unwrap_or_else(PoisonError::into_inner);
         let disk = read(copies)?;
         let is_due = match *last_stamp {
-            // Further stamps wait until the log knows the last one, or the one that it knows would drop out of the file.
+            // Write no new stamp until the log has the last one. Otherwise new stamps could push the log's stamp out of
+            // the file.
             Some((stamp, written_at)) if disk.stamps.last() == Some(&stamp) => {
-                written_at.elapsed() >= EVERY && in_use.contains(&stamp)
+                written_at.elapsed() >= EVERY && logged_stamps.contains(&stamp)
             }
             // The agent has just started, or the disk is no longer the one that it has stamped.
             _ => true,
@@ -86,9 +91,10 @@ impl Stamps {
         let (random, ..) = uuid::Uuid::new_v4().as_fields();
         let stamped = disk.stamped(random);
         if let Err(error) = write(copies, &stamped) {
-            // The copies on a full disk must go on. The next check tries again.
+            // This is no error, because copies must keep working on a full disk. The next check tries again.
             tracing::debug!(%error, "the disk of a mirror cannot be stamped");
-            // The page cache may have the stamp, and the log must learn of none that a power cut can take.
+            // Write the old stamps back. The new stamp may be in the page cache only, and the log must never record a
+            // stamp that a power cut could erase.
             let _ = write(copies, &disk);
             return Ok(disk);
         }

@@ -26,7 +26,7 @@ const TASK_AGAIN: Duration = Duration::from_secs(15);
 /// Maximum length of the text of a fault, which may become part of the log.
 const FAULT_BYTES: usize = 600;
 
-/// The facts of one look at one copy.
+/// Everything that the monitor knows about one copy during one look.
 #[derive(Clone, Copy)]
 pub(super) struct Look<'a> {
     pub storages: &'a Storages,
@@ -85,12 +85,13 @@ pub(super) fn begin_step(look: Look<'_>, copy: &mut LocalCopy) {
     std::thread::spawn(move || step.run());
 }
 
-/// Has the keeper look at `copy`, saves its notes and keeps its turn. Returns the step to carry out, if there is one.
+/// Asks the keeper about `copy`, saves the keeper's notes, and stores its result in `copy.turn`. Returns the step to
+/// carry out, if there is one.
 fn decide_step(look: Look<'_>, copy: &mut LocalCopy) -> Option<Action> {
     let Look { storages, port, device, is_wanted, .. } = look;
     let order = look.ordered.map(|ordered| &ordered.order);
     let version = order.map_or(0, |order| order.version);
-    // The keeper would take such a device down, whoever uses it.
+    // Do not show a foreign device to the keeper. It would take the device down, although something else uses it.
     if device.is_some() && copy.is_foreign() {
         let fault = format!("/dev/drbd{port} belongs to something else; give the storage another --first-port");
         report_failure(copy, version, fault);
@@ -117,7 +118,7 @@ fn decide_step(look: Look<'_>, copy: &mut LocalCopy) -> Option<Action> {
     copy.turn.action
 }
 
-/// Makes the next report say that the copy has failed, and request nothing.
+/// Marks the copy as failed in the next report, and withdraws any request to the leader.
 fn report_failure(copy: &mut LocalCopy, version: u64, fault: String) {
     copy.turn = Turn { state: CopyState::Failed(fault.into()), ..Turn::default() };
     copy.turn_version = version;
@@ -134,7 +135,8 @@ fn yield_limit(look: Look<'_>, action: Action, resource: &Resource, stage: Stage
     let has_lost_peer = is_listening_secondary && !resource.order.is_peer_leaving;
     match action {
         Action::Promote { .. } => Some(PROMOTED_WITHIN / 3),
-        // This one is short, because the copy cannot outlive a reboot until the log has it as the only one.
+        // A disconnect waits only briefly. Until the log records this copy as the only current one, the copy would be
+        // unusable after a reboot.
         Action::Disconnect if has_lost_peer => Some(YIELDS_FOR),
         _ => None,
     }
@@ -168,7 +170,8 @@ impl StepThread {
     }
 
     fn carry_out(&self) -> std::result::Result<(), Fault> {
-        // DRBD lets a frozen write succeed if this node's disk had taken it. No writer may live to see that.
+        // Kill the writers first. DRBD reports a frozen write as successful if the local disk had stored it, and no
+        // writer may see that success.
         if self.action == Action::FailWrites {
             self.kill_writers().map_err(fault_of)?;
         }
@@ -193,7 +196,7 @@ impl StepThread {
         let action = self.action;
         let error = result.as_ref().err().map(|fault| &*fault.text);
         let fault_text = error.unwrap_or_default().to_owned();
-        // Probes and failed steps are repeated every second, and would flood the agent's log.
+        // Probes and repeated faults are not logged. They occur every second, and would flood the agent's log.
         let is_repeated_fault = !fault_text.is_empty() && fault_text == copy.last_fault;
         if action != Action::ProbePeer && !is_repeated_fault {
             let container = name_of(volume);
@@ -230,9 +233,10 @@ pub(super) fn begin_task(look: Look<'_>, copy: &mut LocalCopy) {
         return;
     }
 
-    // Nothing may promote a copy whose blocks are being written, so that task allows no step beside it.
+    // `PutBack` writes blocks directly, and the copy must not be promoted meanwhile. So no step may run beside it.
     let is_exclusive = task.step == CopyStep::PutBack;
-    // The other tasks wait for the steps of this order. A seed has the copy's generation, which a promotion changes.
+    // The other tasks wait until all steps of this order are done. For example, a seed contains the copy's generation,
+    // which a promotion would change.
     let has_no_step_left = matches!(copy.turn.action, None | Some(Action::ProbePeer));
     let has_settled = copy.turn_version == order.version && has_no_step_left;
     if !is_exclusive && !has_settled {
@@ -272,8 +276,9 @@ impl TaskThread {
         let result = Arc::new(result);
         let volume = self.resource.volume;
         let (container, step) = (name_of(volume), self.task.step);
-        let error = Some(&*result.fault).filter(|fault| !fault.is_empty());
-        // A verification reads a volume in many parts, also in an idle cluster. Its result is an event.
+        let error = if result.fault.is_empty() { None } else { Some(&*result.fault) };
+        // A verification consists of many tasks and also runs in an idle cluster, so their success is logged at debug
+        // level only. An event reports the overall result.
         if error.is_none() && matches!(step, CopyStep::Read | CopyStep::Compare) {
             tracing::debug!(target: LOG_TARGET, container, %volume, "{container}: mirror task {step:?}");
         } else {
@@ -284,8 +289,8 @@ impl TaskThread {
             return;
         }
 
-        // A task that has failed is forgotten after a pause, so that the monitor begins it again. That would be in vain
-        // for as long as the block at which it failed cannot be read.
+        // Forget the failed task after a pause, so that the monitor begins it again. If it failed at an unreadable
+        // block, first wait until that block can be read.
         std::thread::sleep(TASK_AGAIN);
         while self.is_ordered() && work.is_still_unreadable(&result) {
             std::thread::sleep(TASK_AGAIN);

@@ -18,17 +18,20 @@ use crate::host::files::make_folder;
 use crate::storage::block::ext4::BLOCK_BYTES;
 use crate::storage::error::{Result, StorageError};
 
-/// The content that one part of a verification covers. An interruption repeats at most that much.
+/// Maximum amount of allocated data in one part of a verification. After an interruption, at most this much is verified
+/// again.
 const PART_BYTES: u64 = 2 << 30;
-/// DRBD compares this much at a time. A sync would replace the blocks that it finds, so those are saved right after it.
+/// DRBD compares this much at a time. Differing blocks are saved right after each slice, before a sync can overwrite
+/// them.
 const SLICE_BYTES: u64 = 128 << 20;
 /// Holes up to this size are compared too, which is quicker than a new start of DRBD's comparison.
 const GAP_BYTES: u64 = 2 << 20;
-/// A task ends at this many blocks that cannot be read. A disk may take seconds for each.
+/// A task stops after this many unreadable blocks, because a disk may take seconds for each.
 const UNREADABLE_MAX: usize = 64;
 /// Interval of looks at DRBD during a comparison.
 const LOOK: Duration = Duration::from_millis(50);
-/// Time that DRBD has to write its bitmap after a comparison, and a primary that nobody needs to end that role.
+/// Time allowed for DRBD to write its bitmap after a comparison. Also the pause in which an unneeded primary can be
+/// demoted.
 const SETTLES_WITHIN: Duration = Duration::from_secs(10);
 
 /// One task on one copy.
@@ -57,7 +60,8 @@ impl Work<'_> {
             CopyStep::Save | CopyStep::Confirm => result.blocks = self.save(&mut data)?,
         }
 
-        // A block is damaged if it cannot be read, or if its difference is confirmed. Any other may be a write in flight.
+        // A block counts as damaged if it cannot be read, or if the `Confirm` step still finds it different. Any other
+        // difference may come from a write in flight.
         let damaged = result.blocks.iter().filter(|block| is_unreadable(block) || step == CopyStep::Confirm);
         result.files = files_at(&self.resource.data(), damaged.map(|block| block.offset));
         Ok(result)
@@ -108,7 +112,8 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Reads the blocks that a sync will send. DRBD would detach the only current copy at one that cannot be read.
+    /// Checks that the blocks that a sync will send can be read. If DRBD itself met an unreadable block, it would
+    /// detach the only current copy.
     fn read_source(&self, data: &mut Blocks, result: &mut CopyTaskResult) -> Result<()> {
         let mut content = Vec::new();
         for extent in &self.task.extents {
@@ -148,7 +153,7 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Reads the content of the task's part, or the beginning of it, and returns its extents.
+    /// Reads the allocated ranges of the task's part, at most [`PART_BYTES`] in all, and returns these ranges.
     fn read_part(&self, data: &mut Blocks, result: &mut CopyTaskResult) -> Result<Vec<Extent>> {
         let content = data.content(self.task.part, PART_BYTES)?;
         // At the limit more content may follow, so the next part must begin where this one has stopped.
@@ -164,7 +169,8 @@ impl Work<'_> {
     /// Has DRBD compare the task's part of both copies, and adds the blocks in doubt to `result`. Lowers `result.end`
     /// if it stops early.
     fn compare(&self, data: &mut Blocks, result: &mut CopyTaskResult) -> Result<()> {
-        // The task has the extents of the peer's content. A hole on one side may be content on the other.
+        // Compare the ranges that are allocated in either copy, because one copy may have data where the other has a
+        // hole. `task.extents` are the peer's ranges.
         let mut content = self.read_part(data, result)?;
         content.extend_from_slice(&self.task.extents);
         let content = joined(content, GAP_BYTES);
@@ -174,8 +180,8 @@ impl Work<'_> {
         self.add_blocks_in_doubt(data, result)
     }
 
-    /// Returns the ranges that DRBD must not read, because it detaches a disk at a bad sector: the blocks that either
-    /// node cannot read, and everything behind the part that this node has read.
+    /// Returns the ranges that DRBD must not read, because it would detach the disk at a bad sector. These are the
+    /// blocks that either node cannot read, and everything from `result.end` on, which this node has not checked.
     fn ranges_to_skip(&self, result: &CopyTaskResult) -> Vec<Extent> {
         let mut skipped = vec![Extent { start: result.end, end: u64::MAX }];
         for block in self.task.blocks.iter().chain(&result.blocks) {
@@ -192,14 +198,15 @@ impl Work<'_> {
     fn compare_until_difference(&self, extents: &[Extent], result: &mut CopyTaskResult) -> Result<()> {
         let marked_before = self.await_comparison()?.out_of_sync;
         for slice in extents.iter().flat_map(|extent| pieces(*extent, SLICE_BYTES)) {
-            // The comparison is not begun on a primary. The pause lets one that nobody needs end that role.
+            // Never begin a comparison on a primary. Pause, so that the copy can be demoted if nobody needs it, and
+            // stop before this slice.
             if self.device()?.is_primary {
                 std::thread::sleep(SETTLES_WITHIN);
                 result.end = slice.start;
                 break;
             }
             self.resource.compare(slice)?;
-            // A sync would replace the blocks that differ, so the task ends here and has them saved first.
+            // Stop at the first difference, so that the differing blocks are saved before a sync overwrites them.
             let has_found_difference = self.await_comparison()?.out_of_sync != marked_before;
             if has_found_difference {
                 result.end = slice.end;
@@ -209,7 +216,8 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Adds this node's version of each block that DRBD has marked, or of which the task has a version already.
+    /// Adds this node's version of each doubtful block to `result`. A block is in doubt if DRBD has marked it as
+    /// different, or if the task lists a readable version of it.
     fn add_blocks_in_doubt(&self, data: &mut Blocks, result: &mut CopyTaskResult) -> Result<()> {
         let compared = Extent { start: self.task.part.start, end: result.end };
         let mut offsets = self.await_marked_blocks(compared)?;
@@ -233,11 +241,12 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Returns the device once DRBD compares nothing.
+    /// Waits until no comparison is running, and returns the state of the device.
     fn await_comparison(&self) -> Result<Device> {
         loop {
             let device = self.device()?;
-            // A broken link ends a comparison too, which must not pass for one that has found nothing.
+            // A broken link also ends a comparison. That must not be mistaken for a comparison that found no
+            // difference.
             if !device.is_equal() {
                 return Err(StorageError::CopiesApart);
             }
@@ -284,14 +293,15 @@ impl Work<'_> {
         Ok((offsets, marked_bytes))
     }
 
-    /// Saves and returns this node's version of each block that differs from the peer's, and has not changed here.
+    /// Saves this node's version of each block that differs from the peer's, and returns these versions. The `Confirm`
+    /// step skips the blocks that have changed on this node since its first read.
     fn save(&self, data: &mut Blocks) -> Result<Vec<BlockVersion>> {
         let task = self.task;
         let mut saved = Vec::new();
-        for peers in task.blocks.iter().filter(|block| block.node != task.node) {
-            let Some(content) = data.try_read(block_at(peers.offset)).step("read its file")? else { continue };
-            let own = self.own_version(peers.offset, Some(content));
-            let differs = own.digest != peers.digest;
+        for peer_version in task.blocks.iter().filter(|block| block.node != task.node) {
+            let Some(content) = data.try_read(block_at(peer_version.offset)).step("read its file")? else { continue };
+            let own = self.own_version(peer_version.offset, Some(content));
+            let differs = own.digest != peer_version.digest;
             // At `Confirm` this node reads the block for the second time. If it has changed, a write was in flight.
             let has_changed = task.step != CopyStep::Save && !task.blocks.contains(&own);
             if differs && !has_changed {
@@ -309,11 +319,13 @@ impl Work<'_> {
         self.resource.data().with_file_name("saved").join(block.offset.to_string())
     }
 
-    /// Puts this node's saved versions back where the peer's have replaced them, and zeros where it cannot read.
+    /// Restores this node's saved version of each block that was overwritten with the peer's version. Writes zeros to
+    /// each block that was unreadable and still is.
     fn put_back(&self, data: &mut Blocks) -> Result<()> {
         for own in self.task.blocks.iter().filter(|block| block.node == self.task.node) {
             let present_digest = data.try_read(block_at(own.offset))?.map(digest_of);
             let content = match (own.digest, present_digest) {
+                // The block was unreadable, and still is.
                 (None, None) => [0; BLOCK_BYTES as usize],
                 (Some(_), Some(present)) if self.is_peers_version(own, present) => self.read_saved_block(own)?,
                 // The block still has this node's version, or has been written since. Newer data must not be replaced.
@@ -330,8 +342,8 @@ impl Work<'_> {
 
     /// Whether `digest` is that of the peer's version of the block `own`.
     fn is_peers_version(&self, own: &BlockVersion, digest: u64) -> bool {
-        let mut peers = self.task.blocks.iter().filter(|block| block.node != own.node);
-        peers.any(|block| block.offset == own.offset && block.digest == Some(digest))
+        let mut peer_versions = self.task.blocks.iter().filter(|block| block.node != own.node);
+        peer_versions.any(|block| block.offset == own.offset && block.digest == Some(digest))
     }
 
     /// Returns the saved content of `block`. Errs unless the file has exactly that version.
