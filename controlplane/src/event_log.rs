@@ -22,9 +22,11 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Logs until the member ends. `file` keeps the last revision that was logged. Without it, `committed` takes its place.
 pub async fn run(handle: Handle, file: PathBuf, committed: Revision) {
     let Ok(mut log) = tokio::task::spawn_blocking(move || EventLog::open(&file, committed)).await else { return };
-    let mut views = handle.views();
+    // The tip moves after the view, so both the events and their state are there by then.
+    let mut tip = handle.events.tip();
     loop {
-        let state = views.borrow_and_update().state.clone();
+        tip.mark_unchanged();
+        let state = handle.view().state.clone();
         if let Some(state) = state.filter(|state| state.revision() > log.logged) {
             let events = Arc::clone(&handle.events);
             let write = move || {
@@ -35,7 +37,7 @@ pub async fn run(handle: Handle, file: PathBuf, committed: Revision) {
             log = done;
             tokio::time::sleep(PAUSE).await;
         }
-        if views.changed().await.is_err() {
+        if tip.changed().await.is_err() {
             return;
         }
     }

@@ -123,8 +123,11 @@ impl From<WorkError> for NotStarted {
             WorkError::Storage(StorageError::Claim(claim)) if !matches!(claim.fault, ClaimFault::Storage { .. }) => {
                 NotStarted::Claim(chain(&error))
             }
-            // The report names the container and the epoch already.
-            WorkError::Driver(DriverError::Runtime { reason, .. }) => NotStarted::Failed(reason.clone()),
+            // The report names the container and the epoch already. Without control characters, the runtime's words
+            // cannot be mistaken for an encoded reason.
+            WorkError::Driver(DriverError::Runtime { reason, .. }) => {
+                NotStarted::Failed(reason.replace(char::is_control, " "))
+            }
             WorkError::Driver(DriverError::Starter { source, .. }) => NotStarted::Failed(chain(source)),
             _ => NotStarted::Failed(chain(&error)),
         }

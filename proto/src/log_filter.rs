@@ -42,6 +42,8 @@ impl LogFilter {
                 directives.insert(0, "info");
             }
         }
+        // The later of two directives for one module wins, and that must be the one that names it.
+        directives.sort_by_key(|directive| !is_level(directive));
         let directives: Vec<String> = directives.into_iter().map(for_our_crates).collect();
         LogFilter { directives: directives.join(","), warning }
     }
@@ -68,6 +70,11 @@ mod tests {
             ("nodeagent=debug", "nodeagent=debug", false),
             ("error,nodeagent", "error,nodeagent", false),
             ("inof", "info,inof", true),
+            (
+                "nodeagent=warn,debug",
+                "info,controlplane=debug,quorated=debug,nodeagent=debug,quorate_agent=debug,nodeagent=warn",
+                false,
+            ),
             (
                 "verbose,h2=trace",
                 "info,controlplane=debug,quorated=debug,nodeagent=debug,quorate_agent=debug,h2=trace",

@@ -40,9 +40,23 @@ pub fn hidden(text: &str) -> Option<String> {
     Some(format!("{}{HIDDEN}", &text[..start]))
 }
 
-/// Returns `text` as one line for a log, without output.
+/// Returns `line` up to the program of the first command that it quotes; `None` if no argument can follow.
+/// Events quote the commands of probes, and the journal of an older agent has those of `exec`.
+pub fn before_arguments(line: &str) -> Option<&str> {
+    // Runtimes begin their own errors with `exec: `, which is no probe.
+    let probes = line.match_indices("exec:").filter(|(at, _)| !line[*at..].starts_with("exec: "));
+    let command = probes.chain(line.match_indices("command=[")).map(|(at, _)| at).min()?;
+    let length = line[command..].find(' ')?;
+    Some(&line[..command + length])
+}
+
+/// Returns `text` as one line for a log, without output and without the arguments of probes.
 pub fn loggable(text: &str) -> String {
-    hidden(text).as_deref().unwrap_or(text).replace(char::is_control, " ")
+    let line = hidden(text).as_deref().unwrap_or(text).replace(char::is_control, " ");
+    match before_arguments(&line) {
+        Some(start) => format!("{start} {HIDDEN}"),
+        None => line,
+    }
 }
 
 #[cfg(test)]
@@ -50,6 +64,13 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn log_has_no_arguments_of_a_probe() {
+        assert_eq!(loggable("unhealthy: exec:mysql -pSECRET failed"), "unhealthy: exec:mysql (hidden)");
+        let not_found = "exec: \"x\": executable file not found";
+        assert_eq!(loggable(not_found), not_found);
+    }
 
     #[test]
     fn output_is_hidden_after_every_failure() {

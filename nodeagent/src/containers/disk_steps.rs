@@ -266,7 +266,7 @@ impl Attachment {
 
     fn complain(&self, fault: &str) {
         let (container, disk) = (self.key.0, &self.disk.part.disk);
-        tracing::warn!(container = name_of(container), %disk, error = loggable(&fault), "the program `down` has failed; the disk is unmounted anyway");
+        tracing::warn!(container = name_of(container), %disk, error = loggable(fault), "the program `down` has failed; the disk is unmounted anyway");
     }
 
     fn tell(&self, what: DiskHappened) {

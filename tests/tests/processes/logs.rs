@@ -69,13 +69,14 @@ fn debug_logs_no_secret_and_no_packet() {
     cluster.furnish();
     cluster.join("node-1").start(&["--log", "debug"], &[]);
     cluster.until_up("node-1");
-    let probe = json!({ "exec": { "command": ["sh", "-c", "echo hunter$((1+1)); exit 3"] }, "everyMs": 200, "timeoutMs": 5_000 });
+    let probe =
+        json!({ "exec": { "command": ["sh", "-c", "echo hunter2; exit 3"] }, "everyMs": 200, "timeoutMs": 5_000 });
     let health = json!({ "probes": [probe], "graceMs": 0, "failures": 1 });
     cluster.create("ledger", json!({ "environment": { "PASSWORD": "hunter2" }, "health": health }));
 
     let events = || run("quoratectl", &["--server", &cluster.members[0].api, "events"], &[]).out;
     until_so("the probe has given the secret away", || events().contains("exit code 3: hunter2"));
-    let hides = |log: String| log.contains("exit code 3: (hidden)");
+    let hides = |log: String| log.contains("exec:sh (hidden)");
     until_so("both log the failure", || hides(cluster.members[0].log()) && hides(cluster.machines[0].log()));
     let logs = all_logs(&cluster);
     assert!(!logs.contains("hunter2") && !logs.contains("frame="), "{logs}");

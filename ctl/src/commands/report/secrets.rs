@@ -71,11 +71,9 @@ impl Secrets {
     }
 }
 
-/// Events quote the commands of probes, also of earlier ones, and the journal of an older agent has those of `exec`.
 fn without_arguments(line: &str) -> String {
-    let command = ["exec:", "command=["].iter().filter_map(|it| line.find(it)).min();
-    match command.and_then(|at| Some(at + line[at..].find(' ')?)) {
-        Some(end) => format!("{} {HIDDEN}{}", &line[..end], &line[line.trim_end().len()..]),
+    match proto::program_output::before_arguments(line) {
+        Some(start) => format!("{start} {HIDDEN}{}", &line[line.trim_end().len()..]),
         None => line.to_owned(),
     }
 }

@@ -193,7 +193,7 @@ pub fn is_live(state: &State, container: &Container) -> bool {
 pub(super) fn venue(state: &State, work: &Work, load: &Load) -> Venue {
     let container = |id: &ContainerId| {
         let found = state.container(*id).filter(|it| it.desired != Desired::Deleted);
-        found.ok_or_else(|| Wait::Never(Reason::ContainerDeleted))
+        found.ok_or(Wait::Never(Reason::ContainerDeleted))
     };
     let gone = || Wait::Never(Reason::DiskRemoved);
     match work {
