@@ -34,11 +34,11 @@ pub enum Phase {
     Halting {
         intent: u64,
     },
-    /// The driver was told to stop it. There is no way back *(handover)*. `end` is the reason to report, and `again`
+    /// The driver was told to stop it. There is no way back *(handover)*. `end` is the reason to report, and `repeat_at`
     /// the time at which a failed stop is repeated.
     Stopping {
         end: End,
-        again: Option<Moment>,
+        repeat_at: Option<Moment>,
     },
     /// Nothing of it is left. Its closing is being written, as the journal record `record`.
     Closing {
@@ -128,7 +128,7 @@ impl Work {
     /// Returns the time at which its failed stop is to be repeated.
     pub fn next_stop_retry(&self) -> Option<Moment> {
         match self.phase {
-            Phase::Stopping { again, .. } => again,
+            Phase::Stopping { repeat_at, .. } => repeat_at,
             _ => None,
         }
     }

@@ -103,7 +103,7 @@ impl Agent {
         let Workload { container, epoch, incarnation, policy, .. } = *workload;
         let was_begun = self.journal.begun(container, epoch).is_some();
         let end = if was_begun { self.end_while_no_agent_ran(policy) } else { End::Stopped };
-        let phase = Phase::Stopping { end, again: None };
+        let phase = Phase::Stopping { end, repeat_at: None };
         self.actual.insert((container, epoch), Work { incarnation, policy, stop_grace: Span::ZERO, phase });
         self.out.push(Effect::Stop { container, epoch, grace: Span::ZERO });
     }

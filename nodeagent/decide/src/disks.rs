@@ -339,16 +339,16 @@ impl Agent {
     }
 
     /// Moves the mount one step towards the leader's order. Returns the step for the driver, if one is needed.
-    fn tend_mount(&mut self, now: Moment, at: AttachmentKey, attachment: &mut Attachment) -> Option<DiskStep> {
-        let release = attachment.reason_to_release();
+    fn tend_mount(&mut self, now: Moment, key: AttachmentKey, attachment: &mut Attachment) -> Option<DiskStep> {
+        let release_reason = attachment.reason_to_release();
         match attachment.step {
             Step::Idle => {
-                self.take_reservation(now, at, attachment);
+                self.take_reservation(now, key, attachment);
                 None
             }
             // The driver has not heard of this reservation, so there is nothing to unmount.
-            Step::Noting if release.is_some() => {
-                self.end_reservation(at, attachment, attachment.note.number, None);
+            Step::Noting if release_reason.is_some() => {
+                self.end_reservation(key, attachment, attachment.note.number, None);
                 None
             }
             Step::Noting => {
@@ -360,8 +360,10 @@ impl Agent {
                 attachment.step = Step::Mounting;
                 attachment.wanted.mount.clone().map(DiskStep::Mount)
             }
-            Step::Mounting | Step::Mounted | Step::Held if release.is_none() => None,
-            _ => self.tend_release(now, at, attachment, release),
+            Step::Mounting | Step::Mounted | Step::Held if release_reason.is_none() => None,
+            Step::Mounting | Step::Mounted | Step::Held | Step::Unsound { .. } | Step::Releasing { .. } => {
+                self.tend_release(now, key, attachment, release_reason)
+            }
         }
     }
 

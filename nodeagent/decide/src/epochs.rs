@@ -99,7 +99,7 @@ impl Agent {
             // The driver has never heard of this epoch, so there is nothing to stop.
             Phase::Beginning { .. } => self.close(key, end),
             Phase::Starting | Phase::Running | Phase::Halting { .. } => {
-                work.phase = Phase::Stopping { end: end.clone(), again: None };
+                work.phase = Phase::Stopping { end: end.clone(), repeat_at: None };
                 self.out.push(Effect::Stop { container, epoch, grace });
                 if end == End::Stopped {
                     self.report_observed(now, key, policy, Observed::Stopping);
@@ -114,9 +114,9 @@ impl Agent {
         let due = self.actual.keys_where(|_, work| work.next_stop_retry().is_some_and(|at| at <= now));
         for key in due {
             if let Some(work) = self.actual.get_mut(key)
-                && let Phase::Stopping { again, .. } = &mut work.phase
+                && let Phase::Stopping { repeat_at, .. } = &mut work.phase
             {
-                *again = None;
+                *repeat_at = None;
             }
             let (container, epoch) = key;
             self.out.push(Effect::Stop { container, epoch, grace: Span::ZERO });
@@ -246,7 +246,7 @@ impl Agent {
             Happened::StopFailed { reason } => {
                 let (container, epoch) = key;
                 self.say_about((container, epoch), format!("does not stop: {reason}"));
-                self.actual.set_phase(key, Phase::Stopping { end, again: Some(now + STOP_AGAIN) });
+                self.actual.set_phase(key, Phase::Stopping { end, repeat_at: Some(now + STOP_AGAIN) });
             }
             _ => {}
         }

@@ -125,10 +125,12 @@ pub fn pass_on<R: Register>(register: &R, address: &str, old_turn: u64, turn: u6
         return Ok(false);
     }
     for entry in entries(&keys) {
+        // A key without an address is ours if it names one of our two turns.
         let is_own = match entry.address {
-            Some(other) => other == address,
+            Some(key_address) => key_address == address,
             None => entry.turn == old_turn || entry.turn == turn,
         };
+        // Any other key from `old_turn` on belongs to a holder that came in between, and may have written.
         if entry.turn >= old_turn && !is_own {
             return Ok(false);
         }

@@ -22,12 +22,12 @@ pub(crate) enum AgentPhase {
     Serving { registered: u64 },
     /// The incarnation is latched. The agent waits until nothing of it is left.
     Ending(Ending),
-    /// Nothing of the last incarnation is left. The agent asks for the next incarnation, and repeats that at `again`.
+    /// Nothing of the last incarnation is left. The agent asks for the next incarnation, and repeats that at `repeat_at`.
     /// While `awaits_answer` is true, the cluster may already have created that incarnation.
-    Registering { again: Moment, awaits_answer: bool },
-    /// The node has left, and tells the leader again at `again`. That is `None` once the leader knows, or the agent has
+    Registering { repeat_at: Moment, awaits_answer: bool },
+    /// The node has left, and tells the leader again at `repeat_at`. That is `None` once the leader knows, or the agent has
     /// given up waiting.
-    Left { again: Option<Moment> },
+    Left { repeat_at: Option<Moment> },
 }
 
 /// The progress of an incarnation's end.
@@ -35,7 +35,7 @@ pub(crate) enum AgentPhase {
 pub(crate) struct Ending {
     pub scope: EndScope,
     /// The incarnation whose end the guard must record first, if any.
-    in_guard: Option<Incarnation>,
+    to_latch: Option<Incarnation>,
     /// The number of the listing of workloads that must show that nothing is left.
     final_listing: Option<u64>,
     /// The sequence number of the journal record of the end.
@@ -94,19 +94,19 @@ impl Agent {
 
         // The guard may still watch an incarnation, whatever the journal says. That one must end before the next begins.
         let guard_is_busy = guard.incarnation != Incarnation(0) && !guard.ended;
-        let in_guard = guard_is_busy.then_some(guard.incarnation);
+        let to_latch = guard_is_busy.then_some(guard.incarnation);
 
         // A journal of another boot, or one that is older than the guard's slot, does not describe what runs here.
         let was_registered = incarnation != Incarnation(0);
         let journal_fits = self.is_same_boot() && was_registered && guard.incarnation <= incarnation;
 
         match self.journal.life {
-            Life::Over(_) => self.begin_ending(scope, in_guard),
+            Life::Over(_) => self.begin_ending(scope, to_latch),
             Life::Current | Life::Latched if !journal_fits => {
                 // The end gets no proof: this machine may be a clone, and the original may still run *(a6)*.
                 self.say(format!("{incarnation}: ended by a reboot"));
                 self.write(Record::Over { incarnation, proof: None });
-                self.begin_ending(scope, in_guard);
+                self.begin_ending(scope, to_latch);
             }
             Life::Current | Life::Latched if changes_generation => {
                 self.end_incarnation("it is of an earlier generation", EndScope::Everything);
@@ -192,7 +192,7 @@ impl Agent {
                 self.end_incarnation("the cluster has recorded it as ended", scope);
             }
             // For a node that has left, this is the confirmation that it waits for.
-            AgentPhase::Left { again: Some(_) } => {
+            AgentPhase::Left { repeat_at: Some(_) } => {
                 self.say_farewell();
                 self.say(format!("left: the cluster has recorded {incarnation} as ended"));
             }
@@ -212,10 +212,10 @@ impl Agent {
         self.begin_ending(scope, Some(incarnation));
     }
 
-    /// Enters the phase `Ending`, and drops the lease and all orders. `in_guard` is the incarnation that the guard must
+    /// Enters the phase `Ending`, and drops the lease and all orders. `to_latch` is the incarnation that the guard must
     /// latch and end, if any.
-    pub(crate) fn begin_ending(&mut self, scope: EndScope, in_guard: Option<Incarnation>) {
-        if let Some(incarnation) = in_guard {
+    pub(crate) fn begin_ending(&mut self, scope: EndScope, to_latch: Option<Incarnation>) {
+        if let Some(incarnation) = to_latch {
             self.out.push(Effect::Latch { incarnation });
         }
         if planted!("ended-said-before-it-is") {
@@ -233,7 +233,7 @@ impl Agent {
         }
 
         let scope = if self.leaving { EndScope::Everything } else { scope };
-        self.phase = AgentPhase::Ending(Ending { scope, in_guard, final_listing: None, end_record: None });
+        self.phase = AgentPhase::Ending(Ending { scope, to_latch, final_listing: None, end_record: None });
     }
 
     /// Makes an end that is under way cover all containers.
@@ -258,7 +258,7 @@ impl Agent {
         self.kill_unsettled_pauses(now);
 
         // Step 1: the guard records that it has killed the `stop` containers.
-        if let Some(incarnation) = ending.in_guard
+        if let Some(incarnation) = ending.to_latch
             && !self.guard_has_ended(incarnation)
         {
             return;
@@ -295,7 +295,7 @@ impl Agent {
         }
 
         self.say(format!("{}: ending -> registering anew, nothing of it is left", self.journal.incarnation));
-        self.phase = AgentPhase::Registering { again: now, awaits_answer: false };
+        self.phase = AgentPhase::Registering { repeat_at: now, awaits_answer: false };
     }
 
     /// Whether the guard has recorded the end of `incarnation`, or of a later one.

@@ -40,7 +40,9 @@ impl Agent {
         self.services.repeat(now);
         self.disks.repeat(now);
         match &mut self.phase {
-            AgentPhase::Registering { again, .. } | AgentPhase::Left { again: Some(again) } => *again = now,
+            AgentPhase::Registering { repeat_at, .. } | AgentPhase::Left { repeat_at: Some(repeat_at) } => {
+                *repeat_at = now
+            }
             _ => {}
         }
     }
@@ -68,8 +70,8 @@ impl Agent {
                 self.tell_mirrors();
             }
             AgentPhase::Ending(_) => self.tell_class(now),
-            AgentPhase::Registering { again, .. } if again <= now => self.register(now),
-            AgentPhase::Left { again: Some(again) } if again <= now => self.tell_left(now),
+            AgentPhase::Registering { repeat_at, .. } if repeat_at <= now => self.register(now),
+            AgentPhase::Left { repeat_at: Some(repeat_at) } if repeat_at <= now => self.tell_left(now),
             AgentPhase::Waking
             | AgentPhase::Serving { .. }
             | AgentPhase::Registering { .. }
@@ -146,8 +148,8 @@ impl Agent {
                 due_times.into_iter().flatten().min()
             }
             AgentPhase::Ending(_) => self.next_class_message(),
-            AgentPhase::Registering { again, .. } => Some(again),
-            AgentPhase::Left { again } => again,
+            AgentPhase::Registering { repeat_at, .. } => Some(repeat_at),
+            AgentPhase::Left { repeat_at } => repeat_at,
             AgentPhase::Waking | AgentPhase::Serving { .. } => None,
         }
     }

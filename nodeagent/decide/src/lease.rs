@@ -132,7 +132,7 @@ impl Lease {
     }
 
     /// Whether the lease was renewed under the terms that heartbeats announce now. Also true if there is no lease yet.
-    pub fn rests_on_named(&self) -> bool {
+    pub fn rests_on_announced(&self) -> bool {
         self.earned || self.end.is_none()
     }
 }
@@ -287,8 +287,8 @@ mod tests {
         assert_eq!(lease.tighten(ms(1_100), Span::millis(1_500)), None);
         assert_eq!(lease.acknowledge(ms(1_200), MemberId(1), ms(1_200), &one), Some(ms(2_700)));
         lease.rename(Span::millis(1_500));
-        assert!(!lease.rests_on_named());
+        assert!(!lease.rests_on_announced());
         lease.acknowledge(ms(1_300), MemberId(1), ms(1_300), &one);
-        assert!(lease.rests_on_named());
+        assert!(lease.rests_on_announced());
     }
 }

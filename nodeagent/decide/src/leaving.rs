@@ -163,7 +163,7 @@ impl Agent {
             return;
         }
         if self.end_report().is_some() {
-            self.phase = AgentPhase::Left { again: Some(now) };
+            self.phase = AgentPhase::Left { repeat_at: Some(now) };
         } else {
             // Without a proof there is nothing to report. The cluster sees a reboot by its boot id.
             self.say_farewell();
@@ -175,12 +175,13 @@ impl Agent {
         if let Some(end_report) = self.end_report() {
             self.out.push(Effect::ToLeader(end_report));
         }
-        self.phase = AgentPhase::Left { again: Some(now + REPEAT_UNANSWERED_AFTER) };
+        self.phase = AgentPhase::Left { repeat_at: Some(now + REPEAT_UNANSWERED_AFTER) };
     }
 
     /// Lets the agent exit if nothing runs here, and no leader has answered in time.
     pub(crate) fn give_up_on_leader(&mut self, now: Moment) {
-        let needs_leader = matches!(self.phase, AgentPhase::Registering { .. } | AgentPhase::Left { again: Some(_) });
+        let needs_leader =
+            matches!(self.phase, AgentPhase::Registering { .. } | AgentPhase::Left { repeat_at: Some(_) });
         let waits_only_for_leader = self.leaving && needs_leader && self.actual.is_empty();
         if !waits_only_for_leader {
             return;
@@ -224,7 +225,7 @@ impl Agent {
 
     /// Tells the driver that the node has left, and that the agent may exit.
     pub(crate) fn say_farewell(&mut self) {
-        self.phase = AgentPhase::Left { again: None };
+        self.phase = AgentPhase::Left { repeat_at: None };
         self.out.push(Effect::Farewell);
     }
 

@@ -42,7 +42,7 @@ impl Agent {
             paused_for,
         };
         self.out.push(Effect::ToLeader(ToLeader::Register(Box::new(registration))));
-        self.phase = AgentPhase::Registering { again: now + REPEAT_UNANSWERED_AFTER, awaits_answer: true };
+        self.phase = AgentPhase::Registering { repeat_at: now + REPEAT_UNANSWERED_AFTER, awaits_answer: true };
     }
 
     /// Takes the leader's answer to a registration, and begins to serve as `incarnation`.
@@ -90,7 +90,7 @@ impl Agent {
             return;
         }
         self.say(format!("registration refused: {reason}; the cluster has {current}"));
-        self.phase = AgentPhase::Registering { again: now + self.terms.announced.heartbeat, awaits_answer: false };
+        self.phase = AgentPhase::Registering { repeat_at: now + self.terms.announced.heartbeat, awaits_answer: false };
         if current == self.journal.incarnation {
             return;
         }

@@ -149,7 +149,7 @@ impl Agent {
     /// Applies the announced terms to the lease and the guard. Called only while no change is under way.
     fn apply_announced_terms(&mut self) {
         let announced = self.terms.announced;
-        let may_hold_lease_of_old_terms = !self.lease.rests_on_named();
+        let may_hold_lease_of_old_terms = !self.lease.rests_on_announced();
         if planted!("terms-named-at-once") && may_hold_lease_of_old_terms {
             return;
         }
@@ -189,7 +189,7 @@ impl Agent {
     fn terms_are_in_force(&self) -> bool {
         // A restarted voter waits only as long as the terms in force require. So this node must no longer hold a lease
         // that was granted under earlier, longer terms.
-        if !self.may_send_heartbeats() || !self.lease.rests_on_named() {
+        if !self.may_send_heartbeats() || !self.lease.rests_on_announced() {
             return false;
         }
         let is_changing = self.terms.target(self.desired.terms()).is_some();

@@ -23,7 +23,7 @@ const EXTENTS_AT: usize = 164;
 /// The size of an active extent, which is a range that the primary has written to lately.
 const ACTIVE_EXTENT_BYTES: u64 = 4 << 20;
 /// The number of bytes of the volume that one 64-bit word of the bitmap covers.
-const WORD_BYTES: u64 = 64 * BLOCK_BYTES;
+const VOLUME_BYTES_PER_WORD: u64 = 64 * BLOCK_BYTES;
 /// DRBD's metadata flags for an up-to-date copy and for an inconsistent copy. Both values mark the activity log as
 /// clean.
 const UP_TO_DATE: u32 = 0x91;
@@ -45,7 +45,7 @@ pub fn read_bitmap(metadata: &Path, bytes: u64, mut take: impl FnMut(u64, u64)) 
             if word != 0 && offset < bytes {
                 take(offset, word);
             }
-            offset += WORD_BYTES;
+            offset += VOLUME_BYTES_PER_WORD;
         }
     }
     Ok(())
@@ -62,8 +62,8 @@ pub fn changed(metadata: &Path, bytes: u64, is_source: bool) -> io::Result<Vec<E
     // If any bit of a word is set, all 64 blocks of the word count as changed. Adjacent ranges are joined at once, to
     // keep the list short.
     read_bitmap(metadata, bytes, |start, _| match changed.last_mut() {
-        Some(last) if last.end == start => last.end += WORD_BYTES,
-        _ => changed.push(Extent { start, end: start + WORD_BYTES }),
+        Some(last) if last.end == start => last.end += VOLUME_BYTES_PER_WORD,
+        _ => changed.push(Extent { start, end: start + VOLUME_BYTES_PER_WORD }),
     })?;
     Ok(extents::joined(changed, 0))
 }
@@ -145,7 +145,7 @@ pub fn of_zeros(generation: u64, bytes: u64) -> String {
 pub fn of_seed(seed: &Seed, bytes: u64) -> Option<String> {
     // If the volume ends exactly at a word boundary, DRBD clears the last word when it loads the bitmap. The sync would
     // then skip the blocks of that word.
-    if bytes.is_multiple_of(WORD_BYTES) {
+    if bytes.is_multiple_of(VOLUME_BYTES_PER_WORD) {
         return None;
     }
     let generations = seed.generations[..].try_into().ok()?;
@@ -155,12 +155,13 @@ pub fn of_seed(seed: &Seed, bytes: u64) -> Option<String> {
 /// Marks the extents `lacking` as out of sync in the bitmap. This writes the bitmap directly, because drbdmeta 9.22
 /// would silently restore only the bits of the first TiB (`assign_32_of_64bit`).
 pub fn mark(metadata: &File, lacking: &[Extent], bytes: u64) -> io::Result<()> {
-    // Each extent of the volume becomes a range of whole words in the bitmap, of 8 bytes each.
+    const BITMAP_BYTES_PER_WORD: u64 = 8;
+    // Each extent of the volume becomes a range of whole words in the bitmap.
     let mut bitmap_ranges = Vec::new();
     for extent in lacking {
-        let first_word = extent.start / WORD_BYTES;
-        let end_word = extent.end.min(bytes).div_ceil(WORD_BYTES);
-        bitmap_ranges.push(Extent { start: first_word * 8, end: end_word * 8 });
+        let first_word = extent.start / VOLUME_BYTES_PER_WORD;
+        let end_word = extent.end.min(bytes).div_ceil(VOLUME_BYTES_PER_WORD);
+        bitmap_ranges.push(Extent { start: first_word * BITMAP_BYTES_PER_WORD, end: end_word * BITMAP_BYTES_PER_WORD });
     }
 
     let ones = vec![u8::MAX; BUFFER_BYTES as usize];
@@ -205,7 +206,8 @@ mod tests {
         file.as_file().set_len(33 << 20).expect("it grows");
         let lacking = [Extent { start: 0, end: 4096 }, Extent { start: bytes - 4096, end: u64::MAX }];
         mark(file.as_file(), &lacking, bytes).expect("written");
-        let words = [0, bytes - WORD_BYTES].map(|start| Extent { start, end: start + WORD_BYTES });
+        let words =
+            [0, bytes - VOLUME_BYTES_PER_WORD].map(|start| Extent { start, end: start + VOLUME_BYTES_PER_WORD });
         assert_eq!(changed(file.path(), bytes, false).expect("read"), words);
     }
 }
