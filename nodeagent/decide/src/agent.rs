@@ -233,7 +233,7 @@ impl Agent {
     }
 
     /// Whether the machine has not rebooted since the incarnation in the journal was registered.
-    pub(crate) fn is_same_boot(&self) -> bool {
+    pub fn is_same_boot(&self) -> bool {
         self.journal.boot == self.config.boot
     }
 

@@ -24,7 +24,7 @@ impl ContainerLog {
         }
     }
 
-    pub fn note_effect(effect: &Effect) {
+    pub fn note_effect(effect: &Effect, is_after_reboot: bool) {
         match effect {
             Effect::Start { container, epoch, spec, .. } if spec.job.is_some() => {
                 info((*container, *epoch), "starting a job on its volume");
@@ -36,7 +36,8 @@ impl ContainerLog {
             }
             Effect::Depart { container, epoch, .. } => info((*container, *epoch), "sending its memory to another node"),
             Effect::Resume { container, epoch } => info((*container, *epoch), "frozen -> running, it does not migrate"),
-            Effect::Journal { record: Record::Closed { container, epoch, end }, .. } => {
+            // After a reboot the agent only tidies its journal, and the core has logged that the reboot ended everything.
+            Effect::Journal { record: Record::Closed { container, epoch, end }, .. } if !is_after_reboot => {
                 info((*container, *epoch), &format!("closed: {end}"));
             }
             Effect::SayAbout { container, epoch, text } => info((*container, *epoch), text),

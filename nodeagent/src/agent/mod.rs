@@ -422,8 +422,9 @@ impl AgentLoop {
             let left = clock::duration(end.since(now));
             self.least_left = Some(self.least_left.map_or(left, |least| least.min(left)));
         }
+        let is_after_reboot = !self.core.is_same_boot();
         for effect in workers::starts_by_rank(effects) {
-            container_log::ContainerLog::note_effect(&effect);
+            container_log::ContainerLog::note_effect(&effect, is_after_reboot);
             self.carry_out(effect);
         }
     }

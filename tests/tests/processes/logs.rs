@@ -52,10 +52,17 @@ fn logs_tell_a_failover_once() {
 }
 
 #[test]
-fn idle_cluster_logs_nothing() {
+fn quiet_cluster_logs_its_last_event_and_then_nothing() {
     let Some(cluster) = with_nodes("logs-idle", &["node-1"]) else { return };
     cluster.create("ledger", json!({}));
     cluster.until_runs("ledger");
+    // No later event may be needed to bring out the line of the last one.
+    for round in 0..20 {
+        let reason = format!("round {round}.");
+        cluster.members[0].order("POST", "/v1/containers/ledger:hold", json!({ "reason": reason }));
+        until_so("each member logs it", || cluster.members.iter().all(|member| member.log().contains(&reason)));
+        cluster.members[0].order("POST", "/v1/containers/ledger:unhold", json!({}));
+    }
     until_so("a whole lease passes without a line", || {
         let before = all_logs(&cluster);
         outlast_a_lease();
