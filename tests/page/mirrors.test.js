@@ -36,6 +36,7 @@ function rewrite(path, reply) {
   if (path.endsWith(':leftovers')) return reply;
   if (path === '/v1/cluster:overview') {
     reply.status.alarms = mirrors.flatMap((it) => it.alarm || []);
+    reply.status.alarmKinds = reply.status.alarms.map(() => 'mirror-degraded');
     const findings = mirrors.filter((it) => it.alarm).map((it) => ({ tone: 'warn', title: it.alarm.split(' (')[0], text: '', kind: 'containers', name: it.container }));
     reply.verdict = { tone: findings[0]?.tone ?? 'good', headline: findings[0] ? `All containers run, but ${findings[0].title}` : 'Everything is well', findings };
   }
@@ -137,7 +138,7 @@ test('the alarm ends with the repair, and the events have their tones', async ()
 });
 
 test('a move is shown on the pages of its container and of its new storage', async () => {
-  runs = [{ number: '7', work: 'move of web to storage ceph on node-2', container: 'web', node: 'node-2', bytes: '1024', bytesTotal: '4096' }];
+  runs = [{ number: '7', work: 'move of web to storage ceph on node-2', toStorage: 'ceph', container: 'web', node: 'node-2', bytes: '1024', bytesTotal: '4096' }];
   for (const path of ['containers/web', 'storages/ceph']) {
     await go(path);
     await page.getByRole('heading', { name: path.split('/')[1], level: 1 }).waitFor();
