@@ -1,17 +1,16 @@
-//! Writes each event that this member applies to its log, once, and each change of the leader's suspicions.
+//! Writes each event that this member applies to its log, once.
 //! A task of its own does that, so that a slow log holds up no entry.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use cluster::{Names as _, NodeId, Revision, State};
+use cluster::{Revision, State};
 use proto::program_output::loggable;
 use proto::v1;
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
 use crate::events::Events;
 use crate::runtime::Handle;
@@ -94,28 +93,6 @@ fn log_event(event: &v1::Event) {
         "{}",
         loggable(&event.text)
     );
-}
-
-/// Logs the nodes that the leader begins or ceases to suspect. That is no event, because it is not in the log.
-pub async fn follow_suspicions(handle: Handle) {
-    let mut statuses = handle.statuses();
-    let mut suspects = BTreeSet::<NodeId>::new();
-    while statuses.changed().await.is_ok() {
-        let status = Arc::clone(&statuses.borrow_and_update());
-        let Some(state) = &handle.view().state else { continue };
-        // Only the leader has a view of nodes, and it has none of a node that is fenced.
-        suspects.retain(|id| status.nodes.contains_key(id) && state.node(*id).is_some_and(|it| it.up().is_some()));
-        for (id, seen) in &status.nodes {
-            let is_up = state.node(*id).is_some_and(|node| node.up().is_some());
-            if seen.suspect && is_up && suspects.insert(*id) {
-                let node = state.node_name(*id);
-                warn!(node, "{node}: heard -> suspect, no heartbeat for {}", seen.silent_for);
-            } else if !seen.suspect && suspects.remove(id) {
-                let node = state.node_name(*id);
-                info!(node, "{node}: suspect -> heard");
-            }
-        }
-    }
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ mod admission_check;
 mod peers;
 mod new_addresses;
 mod commit_notices;
+mod suspects;
 pub mod wire;
 pub mod fencing;
 

@@ -31,6 +31,7 @@ use super::heartbeats::HeartbeatReader;
 use super::peers::{Credentials, Peers};
 use super::planning;
 use super::snapshots::{self, Arrivals, SnapshotThread, Staging};
+use super::suspects::Suspects;
 use crate::clock;
 use crate::events::{Batch, Events};
 
@@ -138,6 +139,7 @@ impl Runtime {
             status,
             has_lost_majority,
             status_at: Instant::now(),
+            suspects: Suspects::default(),
             next_tick: Moment::default(),
             idle_until: None,
             sleeps_until: Moment::default(),
@@ -240,6 +242,7 @@ struct Task {
     status: watch::Sender<Arc<Status>>,
     has_lost_majority: watch::Sender<bool>,
     status_at: Instant,
+    suspects: Suspects,
     next_tick: Moment,
     /// Takes the place of `next_tick` while the replica is idle.
     idle_until: Option<Moment>,
@@ -424,7 +427,12 @@ impl Task {
     }
 
     fn publish_status(&mut self) {
-        self.status.send_replace(Arc::new(self.replica.status()));
+        let status = self.replica.status();
+        let view = Arc::clone(&self.view.borrow());
+        if let Some(state) = &view.state {
+            self.suspects.log_changes(&status, state);
+        }
+        self.status.send_replace(Arc::new(status));
         self.status_at = Instant::now();
     }
 

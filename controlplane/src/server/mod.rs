@@ -447,7 +447,6 @@ impl Server {
             self.streams.spawn(crate::loops::run(Arc::clone(&active))),
             self.streams.spawn(crate::notify::report_outages(Arc::clone(&active))),
             tokio::spawn(crate::event_log::run(active.handle.clone(), logged, committed)),
-            tokio::spawn(crate::event_log::follow_suspicions(active.handle.clone())),
             tokio::spawn(crate::ca_sync::run(Arc::clone(&active))),
             tokio::spawn(Readdressing::new(Arc::clone(&active), &self.config).run()),
             tokio::spawn(keep_identity_current(Arc::clone(&active), self.config.data_dir.clone())),

@@ -69,7 +69,7 @@ fn hung_disk_of_the_primary_costs_a_restart_and_its_recovery_nothing(lab: &VmLab
         assert!(lab.node(node).is_on(), "its kernel has panicked");
         (lab.usable_copies("stuck") == NODES).then_some(())
     });
-    print!("{}", lab.node(node).run("grep 'mirror: ' /var/log/agent"));
+    print!("{}", lab.node(node).run("grep 'stuck: mirror step ' /var/log/agent"));
     lab.await_node(node);
     assert_eq!(lab.records.more("stuck", 5).epoch, 2);
     lab.ctl(&format!("container move stuck --to {node} --restart"));
