@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use cluster::{Name, Node, State, Template, TemplateKind, TemplateSight};
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use proto::wire::agent_task::What;
 use proto::wire::{self, TemplateFound, TemplatePresence};
 use proto::{Problem, v1};
+use tokio::sync::OnceCell;
 use tonic::Code;
 
 use super::caller::Caller;
@@ -45,7 +47,8 @@ impl CopyOrder {
         for template in &self.templates {
             let places = places::on_storages(&self.state, &template.path, &template.digest);
             let target = places.iter().position(|(storage, _)| *storage == self.storage).expect("the storage exists");
-            results.extend(Copier { order: self, template, places, target, caller }.run().await);
+            let unreported = OnceCell::new();
+            results.extend(Copier { order: self, template, places, target, caller, unreported }.run().await);
         }
         let _ = tokio::time::timeout(REPORTED_WITHIN, self.await_reports(&results)).await;
         results
@@ -73,6 +76,8 @@ struct Copier<'a> {
     /// Index of the place to copy to.
     target: usize,
     caller: Option<&'a Caller<v1::SyncTemplatesReply>>,
+    /// The result of [`Copier::find_unreported`], which asks all nodes.
+    unreported: OnceCell<Option<(&'a Node, String)>>,
 }
 
 /// A source that a node can copy from.
@@ -84,7 +89,7 @@ struct Source {
     plain_http: bool,
 }
 
-impl Copier<'_> {
+impl<'a> Copier<'a> {
     async fn run(&self) -> Vec<v1::SyncedTemplate> {
         let nodes = &self.order.nodes;
         let mut results = join_all(nodes.iter().map(|node| self.check(node))).await;
@@ -131,11 +136,31 @@ impl Copier<'_> {
                 Err(problem) => last_problem = problem,
             }
         }
-        let holder = files::holder_of(state, self.template, node.id).filter(|_| request.source.is_empty());
+        let holder = match files::holder_of(state, self.template, node.id) {
+            _ if !request.source.is_empty() => None,
+            Some(holder) => Some(holder),
+            None => self.unreported.get_or_init(|| self.find_unreported()).await.clone(),
+        };
         let (holder, path) = holder.ok_or(last_problem)?;
         let from = format!("node {}", holder.name);
         let import = async |location| self.import(node, Source { from, location, plain_http: false }).await;
         files::with_template(active, state, ((holder, path), node), self.target_path(), import).await
+    }
+
+    /// Returns a node that has the template, and its path there. A node reports a new template only seconds after its
+    /// import.
+    async fn find_unreported(&self) -> Option<(&'a Node, String)> {
+        let mut surveys = FuturesUnordered::new();
+        for node in self.order.state.nodes().filter(|node| node.up().is_some()) {
+            surveys.push(async move { (node, self.survey(node).await.unwrap_or_default()) }.boxed());
+        }
+        while let Some((node, found)) = surveys.next().await {
+            if let Some(present) = found.iter().position(|found| found.presence() == TemplatePresence::Present) {
+                let (_, place) = &self.places[present];
+                return Some((node, format!("{}/{}", place.storage_path, place.path)));
+            }
+        }
+        None
     }
 
     /// Returns the sources that a node can read itself, nearest first. `found` is its survey.
