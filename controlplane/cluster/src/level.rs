@@ -126,6 +126,9 @@ pub const SITE: u32 = 17;
 /// Reasons are stored and hashed as data, not as sentences.
 pub const REASONS: u32 = 18;
 
+/// The traffic of mirrors is encrypted, on a link that the storage names. Nodes report a next kernel without DRBD 8.4.
+pub const TUNNELS: u32 = 18;
+
 /// The highest level that this build reads.
 pub const NEWEST: u32 = 18;
 

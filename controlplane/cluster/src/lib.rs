@@ -75,5 +75,6 @@ pub use model::start_condition::After;
 pub use model::storage::*;
 pub use model::template::*;
 pub use model::time::*;
+pub use model::tunnel::*;
 pub use model::update::*;
 pub use state::{Bootstrap, Brake, Claim, PersistentState, State};

@@ -12,6 +12,7 @@ pub(crate) mod storages;
 pub(crate) mod networks;
 pub(crate) mod folders;
 mod waiting;
+mod tunnel_trial;
 mod uploads;
 pub(crate) mod services;
 pub(crate) mod disks;

@@ -17,7 +17,7 @@ use proto::{Problem, methods, v1};
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
 
-use super::{change, leftovers, manifests};
+use super::{change, leftovers, manifests, tunnel_trial};
 use crate::agents::tasks;
 use crate::member::ActiveMember;
 use crate::rpc::gateway::{Gateway, sight};
@@ -38,15 +38,23 @@ impl StorageService for Storages {
     }
 
     async fn register(&self, call: Request<v1::RegisterStorageRequest>) -> Result<Response<v1::Change>, Status> {
-        self.0.mutate_if(call, methods::storage::REGISTER, change, probed).await
+        let tried = async |active: Arc<ActiveMember>, request: v1::RegisterStorageRequest| {
+            probed(Arc::clone(&active), request.clone()).await?;
+            let tries_new_storage = request.probe;
+            tunnel_trial::before(&active, request, tries_new_storage).await
+        };
+        self.0.mutate_if(call, methods::storage::REGISTER, change, tried).await
     }
 
     async fn remove(&self, call: Request<v1::RemoveStorageRequest>) -> Result<Response<v1::Change>, Status> {
-        self.0.mutate(call, methods::storage::REMOVE, change).await
+        // Other storages may use the subnets that this one names.
+        let tried = async |active: Arc<ActiveMember>, request| tunnel_trial::before(&active, request, false).await;
+        self.0.mutate_if(call, methods::storage::REMOVE, change, tried).await
     }
 
     async fn update(&self, call: Request<v1::UpdateStorageRequest>) -> Result<Response<v1::Change>, Status> {
-        self.0.mutate(call, methods::storage::UPDATE, change).await
+        let tried = async |active: Arc<ActiveMember>, request| tunnel_trial::before(&active, request, false).await;
+        self.0.mutate_if(call, methods::storage::UPDATE, change, tried).await
     }
 
     async fn verify(&self, call: Request<v1::VerifyCopiesRequest>) -> Result<Response<v1::Change>, Status> {

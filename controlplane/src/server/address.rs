@@ -38,7 +38,8 @@ fn on_default_route() -> Option<IpAddr> {
 /// Returns the only IPv4 address, or without any the only IPv6 address, that reaches beyond its link.
 fn only_address() -> Option<IpAddr> {
     let interfaces = if_addrs::get_if_addrs().ok()?;
-    let usable = interfaces.iter().filter(|it| !it.is_loopback() && !it.is_link_local()).map(|it| it.ip());
+    let others = interfaces.iter().filter(|it| it.name != cluster::TUNNEL_INTERFACE);
+    let usable = others.filter(|it| !it.is_loopback() && !it.is_link_local()).map(|it| it.ip());
     match usable.partition::<Vec<_>, _>(IpAddr::is_ipv4) {
         (v4, _) if v4.len() == 1 => Some(v4[0]),
         (v4, v6) if v4.is_empty() && v6.len() == 1 => Some(v6[0]),

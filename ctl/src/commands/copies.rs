@@ -63,7 +63,7 @@ pub fn verified(mirror: &v1::Mirror) -> String {
     format!("{}: {last}{next}", name_of(mirror))
 }
 
-async fn storage(session: &Session, name: &str) -> Result<v1::Storage> {
+pub(super) async fn storage(session: &Session, name: &str) -> Result<v1::Storage> {
     let request = v1::GetStorageRequest { storage: name.to_owned(), ..Default::default() };
     Ok(session.client.ask(request).await.with_context(|| format!("show storage {name}"))?.storage.unwrap_or_default())
 }

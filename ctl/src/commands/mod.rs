@@ -27,6 +27,7 @@ pub mod disk;
 mod spec;
 pub mod storage;
 mod copies;
+mod encryption;
 pub mod template;
 mod upload;
 pub mod status;

@@ -7,10 +7,11 @@ use proto::v1;
 use proto::v1::storage::Kind;
 
 use super::copies::{self, name_of};
+use super::encryption::{self, Encryption};
 use crate::args;
 use crate::commands::storage_facts::{place, seen};
 use crate::output::{count, dash, facts, memory, moment, table, time, utc};
-use crate::session::{Awaited, PATIENCE, Session, WaitStatus};
+use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus};
 
 /// Default size of a container's data where it has a size; it takes room only for what is written.
 const AREA_BYTES: u64 = 10 << 30;
@@ -26,6 +27,9 @@ pub enum Storage {
         place: StorageOptions,
     },
     /// Registers a storage, and waits until every node that is up has checked it
+    ///
+    /// Without --encrypt, a new mirror is encrypted if its nodes can reach each other's UDP port 7443. Otherwise it is
+    /// added unencrypted, with a note.
     #[command(after_help = "Examples:\n  quoratectl storage add mirrored --mirror /var/lib/quorate/mirror\n  \
                             quoratectl storage add ceph --rbd containers\n  quoratectl storage add shared --loop /mnt/nfs")]
     #[command(visible_alias = "create")]
@@ -57,6 +61,9 @@ pub enum Storage {
         name: String,
     },
     /// Changes the settings of a mirror or a Ceph pool
+    ///
+    /// For `--encrypt on` and --network the nodes try the new link first; if it fails, nothing changes. With --encrypt the
+    /// volumes switch one at a time, each on one copy for some seconds. `--encrypt off` needs the TCP ports open.
     #[command(group = clap::ArgGroup::new("settings").required(true).multiple(true))]
     Set {
         /// Name of the storage
@@ -73,6 +80,14 @@ pub enum Storage {
         /// Let the sizes of the volumes add up to more than the storage holds [default: on]
         #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true, group = "settings")]
         overcommit: Option<bool>,
+        /// Encrypt the traffic of a mirror, with WireGuard on UDP port 7443
+        #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true, group = "settings")]
+        encrypt: Option<bool>,
+        /// Send the traffic of an encrypted mirror through the first of these subnets that both nodes have, or `none`
+        #[arg(long, value_name = "SUBNET,…", value_parser = encryption::networks, group = "settings")]
+        network: Option<v1::MirrorNetworks>,
+        #[command(flatten)]
+        wait: Wait,
     },
     /// Compares the two copies of mirrored volumes while they are in use, and exits with 1 if it finds damage
     Verify(copies::Verify),
@@ -139,6 +154,9 @@ pub struct StorageOptions {
     /// [default: 30m]
     #[arg(long, value_name = "TIME", value_parser = args::positive_millis, conflicts_with_all = ["directory", "local", "images", "rbd"])]
     replace_after: Option<u64>,
+    /// With --mirror: encrypt the traffic between the nodes, with WireGuard on UDP port 7443
+    #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true, conflicts_with_all = ["directory", "local", "images", "rbd"])]
+    encrypt: Option<bool>,
     /// With --rbd: the user of Ceph whose key every node has [default: quorate]
     #[arg(long, value_name = "NAME", conflicts_with_all = ["directory", "local", "images", "mirror"])]
     ceph_user: Option<String>,
@@ -189,7 +207,8 @@ impl StorageOptions {
         let images = images.map(|path| Kind::Loop(v1::LoopStorage { path, size_bytes, multi_mount_protection }));
         let directory = directory.map(|path| Kind::Directory(v1::DirectoryStorage { path }));
         let kind = directory.or(local.map(|path| Kind::Local(v1::LocalStorage { path }))).or(images).or(mirror).or(rbd);
-        v1::Storage { name: name.to_owned(), kind, ..v1::Storage::default() }
+        let settings = self.encrypt.map(|it| v1::StorageSettings { encrypt: Some(it), ..Default::default() });
+        v1::Storage { name: name.to_owned(), kind, settings, ..v1::Storage::default() }
     }
 }
 
@@ -210,22 +229,29 @@ fn interval(text: &str) -> Result<u64, String> {
 pub async fn run(session: &Session, command: Storage) -> Result<()> {
     match command {
         Storage::Register { name, place } => {
-            let storage = Some(place.storage(&name));
-            let request = v1::RegisterStorageRequest { storage, ..v1::RegisterStorageRequest::default() };
-            session.change(request, &format!("register storage {name}"), &format!("storage {name} is registered")).await
+            let change = register(session, place.storage(&name), false).await?;
+            session.print_change(&change, &format!("storage {name} is registered"));
+            Ok(())
         }
         Storage::Add { name, place } => add(session, &name, place).await,
-        Storage::Set { name, sync_rate, verify_every, replace_after, overcommit } => {
-            let settings = Some(v1::StorageSettings {
+        Storage::Set { name, sync_rate, verify_every, replace_after, overcommit, encrypt, network, wait } => {
+            let settings = v1::StorageSettings {
                 sync_rate_bytes: sync_rate,
                 verify_every_ms: verify_every,
                 replace_after_ms: replace_after,
                 allow_overcommit: overcommit,
-            });
-            let request = v1::UpdateStorageRequest { request_id: String::new(), storage: name.clone(), settings };
-            session
-                .change(request, &format!("change storage {name}"), &format!("storage {name} has the new settings"))
-                .await
+                encrypt,
+                networks: network,
+            };
+            let wanted = Encryption::of(&settings);
+            let request =
+                v1::UpdateStorageRequest { request_id: String::new(), storage: name.clone(), settings: Some(settings) };
+            let change = wanted.order(session, &name, request, &format!("change storage {name}")).await?;
+            if wait.or(true) {
+                wanted.await_volumes(session, &name, change.revision).await?;
+            }
+            session.print_change(&change, &format!("storage {name} has the new settings"));
+            Ok(())
         }
         Storage::Verify(asked) => copies::verify(session, asked).await,
         Storage::Repair(asked) => copies::repair(session, asked).await,
@@ -336,12 +362,17 @@ fn left(leftovers: &[v1::Leftover], more: bool) -> String {
     if more { format!("{table}\nand more; discard these to see them") } else { table }
 }
 
+async fn register(session: &Session, storage: v1::Storage, probe: bool) -> Result<v1::Change> {
+    let (name, wanted) = (storage.name.clone(), storage.settings.as_ref().map(Encryption::of).unwrap_or_default());
+    let request = v1::RegisterStorageRequest { storage: Some(storage), probe, ..v1::RegisterStorageRequest::default() };
+    wanted.order(session, &name, request, &format!("register storage {name}")).await
+}
+
 /// The cluster refuses a storage that no node can use. If only some can use it, it is registered, and this errs with
 /// their names.
 async fn add(session: &Session, name: &str, place: StorageOptions) -> Result<()> {
-    let storage = Some(place.storage(name));
-    let request = v1::RegisterStorageRequest { storage, probe: true, ..v1::RegisterStorageRequest::default() };
-    let change = session.order(request, &format!("register storage {name}")).await?;
+    let chooses_encryption = place.folder.mirror.is_some() && place.encrypt.is_none();
+    let change = register(session, place.storage(name), true).await?;
     let awaited = Awaited {
         what: format!("waiting until every node has checked storage {name}"),
         next: format!("`quoratectl storage show {name}` shows which nodes have; nodes that are not up do not matter"),
@@ -360,7 +391,11 @@ async fn add(session: &Session, name: &str, place: StorageOptions) -> Result<()>
         let missing: Vec<&str> = nodes.iter().filter(|node| !has_tried(node)).map(|node| node.name.as_str()).collect();
         Ok(if missing.is_empty() { WaitStatus::Reached(storage) } else { WaitStatus::NotYet(missing.join(", ")) })
     });
-    let tried = tried.await?;
+    let mut tried = tried.await?;
+    // A repeated command must not switch a storage that is in use.
+    if chooses_encryption && tried.registered_revision == change.revision && tried.mirrors.is_empty() {
+        tried = encryption::turn_on_if_possible(session, tried).await;
+    }
     session.print("Storage", &tried, || shown(&tried));
     let lost: Vec<&str> =
         tried.findings.iter().filter(|found| !found.usable).map(|found| found.node.as_str()).collect();
@@ -409,7 +444,7 @@ fn shown(storage: &v1::Storage) -> String {
         ) => format!("{} for each container that names no other size", memory(*size_bytes)),
         _ => String::new(),
     };
-    let given = storage.settings.unwrap_or_default();
+    let given = storage.settings.clone().unwrap_or_default();
     let settings = match &storage.kind {
         Some(Kind::Mirror(it)) => {
             let verified = match given.verify_every_ms.unwrap_or(StorageSettings::VERIFY_EVERY.as_millis()) {
@@ -440,6 +475,7 @@ fn shown(storage: &v1::Storage) -> String {
         ("place", place.to_owned()),
         ("areas", size),
         ("settings", settings),
+        ("network", given.networks.as_ref().map(|it| it.subnets.join(", ")).unwrap_or_default()),
         ("overcommit", if given.allow_overcommit == Some(false) { "refused".to_owned() } else { String::new() }),
         ("containers", storage.containers.to_string()),
         ("failover", failover),

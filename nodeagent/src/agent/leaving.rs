@@ -42,6 +42,7 @@ impl AgentLoop {
 
     pub(super) async fn clear_kernel(&self, run_dir: &Path) {
         let (storages, run_dir) = (self.containers.storages().clone(), run_dir.to_owned());
+        let tunnel = self.tunnel.clone();
         let cleared = self.threads.spawn_blocking(move || {
             if let Err(error) = forwards::remove_table(&run_dir) {
                 tracing::warn!(error = crate::chain(&error), "cannot remove the table of published ports");
@@ -51,7 +52,12 @@ impl AgentLoop {
             if let Err(error) = vlans::remove_all_unused() {
                 tracing::warn!(%error, "cannot remove the bridges of VLANs");
             }
-            storages.take_down(DOWN_WITHIN)
+            let are_down = storages.take_down(DOWN_WITHIN);
+            // A device that stays may still send, so it keeps the tunnel and its guards.
+            if are_down {
+                tunnel.leave();
+            }
+            are_down
         });
         if !matches!(tokio::time::timeout(DOWN_WITHIN, cleared).await, Ok(Ok(true))) {
             tracing::error!("a volume is still in use, so its device stays until the next reboot");

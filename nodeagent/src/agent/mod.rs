@@ -35,6 +35,7 @@ use crate::journal::{Found, JournalError, Keeper, StateLock, Writer};
 use crate::link::members::Members;
 use crate::link::path_health::PathHealth;
 use crate::link::{Credentials, HeartbeatAge};
+use crate::network::tunnel::Tunnel;
 use crate::network::{self, forwards};
 use crate::session::Leader;
 use crate::storage::Storages;
@@ -218,6 +219,7 @@ struct AgentLoop {
     balancer: Balancer,
     disks: Disks,
     host_checks: HostChecks,
+    tunnel: Arc<Tunnel>,
     threads: Handle,
     session: Option<MemberId>,
     /// The notice of a shutdown, which every new leader gets until the node begins to leave.
@@ -259,6 +261,8 @@ impl AgentLoop {
         let disks = Disks::new(containers.clone(), inputs.clone());
         exits::follow(&containers, &work, guarding.link()).map_err(start_error("start a thread"))?;
         containers.keep_mirrors(config.mirror_address, inputs.clone()).map_err(start_error("start a thread"))?;
+        let own_address = containers.mirror_address(config.mirror_address);
+        let tunnel = Arc::new(Tunnel::new(identity.cluster, identity.node, &config.run_dir, own_address));
         let (driven, kept) = (containers.clone(), containers.clone());
         let prove = {
             let (inputs, mut facts) = (inputs.clone(), facts.clone());
@@ -288,7 +292,7 @@ impl AgentLoop {
             let tasks = tasks.with_machine_check(check).with_reboot(config.guard.allow_reboot);
             let updater =
                 config.update_program.clone().map(|program| Updater::new(program, &config.state_dir, config.boot));
-            let tasks = tasks.with_balancer(balancer.clone()).with_updater(updater);
+            let tasks = tasks.with_balancer(balancer.clone()).with_updater(updater).with_tunnel(tunnel.clone());
             Leader::start(credentials.clone(), seeds, inputs.clone(), heartbeat_age, tasks)
         };
         let host_checks = HostChecks::start(
@@ -301,6 +305,7 @@ impl AgentLoop {
             threads,
         );
         host_checks.watch_containers(kept.clone(), work.workers()).map_err(start_error("start a thread"))?;
+        host_checks.watch_tunnel(tunnel.clone()).map_err(start_error("start a thread"))?;
         // Never 0, because a version 4 UUID has fixed bits.
         let run = AgentRun(uuid::Uuid::new_v4().as_u64_pair().0);
         let settings = decide::Config {
@@ -336,6 +341,7 @@ impl AgentLoop {
             balancer,
             disks,
             host_checks,
+            tunnel,
             threads: threads.clone(),
             session: None,
             shutdown: None,
@@ -499,6 +505,7 @@ impl AgentLoop {
                 self.guarding.link().slot().limit_pause(watch.kill_paused_after.as_millis());
                 self.containers.note_nodes(&watch.nodes);
                 self.containers.note_storages(&watch.storages);
+                self.tunnel.follow(&watch);
                 self.containers.storages().follow(&watch);
                 self.host_checks.watch(watch);
             }

@@ -14,7 +14,7 @@ use super::Containers;
 use crate::host::starters::key_of;
 use crate::host::starters::leaf;
 use crate::identity;
-use crate::storage::{MirrorHost, template_folder};
+use crate::storage::{MirrorAddress, MirrorHost, template_folder};
 
 struct ForMirrors {
     containers: Weak<Containers>,
@@ -55,6 +55,12 @@ impl Containers {
         let host: Arc<dyn MirrorHost> = Arc::new(ForMirrors { containers, address });
         let keep = move || storages.keep_mirrors(&host, |input| inputs.send(input).is_ok());
         std::thread::Builder::new().name("mirrors".to_owned()).spawn(keep).map(drop)
+    }
+
+    /// Returns a function that tells the present address for mirrors. `address` is as for [`Containers::keep_mirrors`].
+    pub fn mirror_address(self: &Arc<Self>, address: Option<IpAddr>) -> Box<dyn FnMut() -> Option<IpAddr> + Send> {
+        let (host, mut own) = (ForMirrors { containers: Arc::downgrade(self), address }, MirrorAddress::default());
+        Box::new(move || own.refresh(&host))
     }
 
     /// Notes the addresses of the cluster's nodes for the next start and the next round. Does not block.

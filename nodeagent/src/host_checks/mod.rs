@@ -29,6 +29,7 @@ use self::first_report::FirstReport;
 use crate::containers::Containers;
 use crate::link::path_health::PathHealth;
 use crate::network;
+use crate::network::tunnel::Tunnel;
 use crate::storage::templates::inventory::TemplateInventory;
 use crate::workers::Workers;
 
@@ -107,6 +108,19 @@ impl HostChecks {
             .name("mounts".to_owned())
             .spawn(move || mounts::monitor(&findings, &containers, throttle))?;
         Ok(())
+    }
+
+    /// Also keeps the tunnel for mirrors as it is ordered, and reports its key.
+    pub fn watch_tunnel(&self, tunnel: Arc<Tunnel>) -> std::io::Result<()> {
+        let findings = self.findings.clone();
+        let keep = move || {
+            while !findings.inputs.is_closed() {
+                let found = Arc::new(tunnel.keep_up());
+                findings.note(|report| report.tunnel = found);
+                tunnel.await_next_round();
+            }
+        };
+        std::thread::Builder::new().name("tunnel".to_owned()).spawn(keep).map(drop)
     }
 
     /// Replaces the list of what to watch.

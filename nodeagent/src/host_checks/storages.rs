@@ -199,6 +199,7 @@ impl Watched {
             nfs,
             hazard,
             disk,
+            kernel_without_drbd,
         } = health;
         if let Some(latency) = latency {
             if self.latencies.len() == LATENCIES {
@@ -222,6 +223,7 @@ impl Watched {
             latency: decade(median(&self.latencies)),
             areas,
             hazard: hazard.unwrap_or_default().into(),
+            kernel_without_drbd: kernel_without_drbd.unwrap_or_default().into(),
             disk,
             mark: if mark.is_empty() { before.mark } else { mark.into() },
             late_writes: late_writes.unwrap_or(before.late_writes),

@@ -409,7 +409,7 @@ pub(super) fn program() -> Result<PathBuf, PortError> {
 
 /// Carries out all of `orders` or none, and returns the answer. Takes an instant, except with a ruleset of millions.
 /// Gives up after [`WITHIN`].
-fn nft(orders: &[Value]) -> Result<Vec<Value>, PortError> {
+pub(super) fn nft(orders: &[Value]) -> Result<Vec<Value>, PortError> {
     let mut command = Command::new(program()?);
     command.args(["--json", "--handle", "--file", "-"]);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().step("nft")?;

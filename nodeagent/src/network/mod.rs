@@ -13,7 +13,7 @@
 //! `balance` is the packet path of services; `filter` drops what a system forges;
 //! `vlans` makes the bridges of VLANs; `dhcp` asks for addresses; `layout` works out interfaces and routes;
 //! `carriers` finds interfaces that are down, and addresses that are missing;
-//! `netlink`, `flows` and `tables` speak to the kernel.
+//! `tunnel` encrypts the traffic of mirrors; `netlink`, `flows` and `tables` speak to the kernel.
 
 pub mod plug;
 pub mod announce;
@@ -23,6 +23,7 @@ pub mod dhcp;
 pub mod layout;
 pub mod carriers;
 pub mod vlans;
+pub mod tunnel;
 mod settings;
 mod uplinks;
 mod link_layer;

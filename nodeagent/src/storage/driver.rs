@@ -152,6 +152,8 @@ pub struct Health {
     /// The reason why a power cut can lose synced data there.
     pub hazard: Option<String>,
     pub disk: cluster::MirrorDisk,
+    /// The release of the newest installed kernel, if a mirror cannot use that.
+    pub kernel_without_drbd: Option<String>,
 }
 
 /// The storages as this node uses them. Clones share what they know.

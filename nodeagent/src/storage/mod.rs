@@ -21,7 +21,7 @@ pub mod backup;
 mod contract;
 
 pub use self::devices::mirror::disk_mark::forget as forget_disk;
-pub use devices::mirror::Host as MirrorHost;
+pub use devices::mirror::{Host as MirrorHost, OwnAddress as MirrorAddress};
 pub use devices::mounts::Borrowed;
 pub use devices::rbd::session::run as serve_ceph;
 pub use driver::{Health, StorageDriver, Storages, VolumeSpec, template_folder};

@@ -28,6 +28,7 @@ use self::streams::Inside;
 use crate::chain;
 use crate::containers::balancer::Balancer;
 use crate::host::clock;
+use crate::network::tunnel::Tunnel;
 use crate::storage::templates::copies;
 use crate::storage::templates::inventory::TemplateInventory;
 use crate::storage::{StorageDriver, StorageError, Storages};
@@ -52,6 +53,7 @@ pub struct Tasks {
     balancer: Option<Balancer>,
     backups: Option<backups::Backups>,
     updater: Option<updates::Updater>,
+    tunnel: Option<Arc<Tunnel>>,
 }
 
 type Lane = mpsc::Sender<(wire::AgentTask, Session)>;
@@ -100,6 +102,7 @@ impl Tasks {
             balancer: None,
             backups: None,
             updater: None,
+            tunnel: None,
         })
     }
 
@@ -125,6 +128,11 @@ impl Tasks {
 
     pub fn with_updater(self, updater: Option<updates::Updater>) -> Tasks {
         Tasks { updater, ..self }
+    }
+
+    /// Adds trials of the tunnel for mirrors.
+    pub fn with_tunnel(self, tunnel: Arc<Tunnel>) -> Tasks {
+        Tasks { tunnel: Some(tunnel), ..self }
     }
 
     /// Adds the count of the traffic of services.
@@ -214,6 +222,12 @@ impl SessionTasks {
                 let updater = self.tasks.updater.clone();
                 let answer =
                     move || drop(reports.try_send(report_message(id, updates::answer(updater.as_ref(), what))));
+                return drop(tokio::task::spawn_blocking(answer));
+            }
+            Some(agent_task::What::TryTunnel(step)) if let Some(tunnel) = self.tasks.tunnel.clone() => {
+                // Fails if the session is over, and then nobody waits for the answer.
+                let answer =
+                    move || drop(reports.blocking_send(report_message(id, Report::Tunnel(tunnel.try_out(step)))));
                 return drop(tokio::task::spawn_blocking(answer));
             }
             Some(agent_task::What::TryStorage(storage)) => {

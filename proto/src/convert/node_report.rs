@@ -45,6 +45,7 @@ impl From<&NodeReport> for wire::NodeReport {
             stalls,
             test_frames,
             addresses_missing,
+            tunnel,
         } = report;
         let path = |(address, path): (&Arc<str>, &PathFinding)| {
             let PathFinding { member, works } = *path;
@@ -64,6 +65,7 @@ impl From<&NodeReport> for wire::NodeReport {
                 hazard,
                 bytes_reserved,
                 disk,
+                kernel_without_drbd,
             } = finding;
             wire::StorageFinding {
                 storage: storage.to_string(),
@@ -74,6 +76,7 @@ impl From<&NodeReport> for wire::NodeReport {
                 areas: wire::AreaMethod::from(*areas).into(),
                 mark: text(mark),
                 hazard: text(hazard),
+                kernel_without_drbd: text(kernel_without_drbd),
                 bytes_reserved: *bytes_reserved,
                 disk: (!disk.stamps.is_empty()).then(|| disk.into()),
                 late_writes: (*late_writes != LateWrites::Unknown).then(|| wire::LateWrites::from(*late_writes).into()),
@@ -115,6 +118,7 @@ impl From<&NodeReport> for wire::NodeReport {
             stalls: stalls.iter().map(|(id, epoch)| (id.0, epoch.0)).collect(),
             test_frames: test_frames.iter().map(|(network, has_passed)| (network.to_string(), *has_passed)).collect(),
             addresses_missing: addresses_missing.iter().map(|(id, address)| (id.0, address.to_string())).collect(),
+            tunnel: (**tunnel != cluster::TunnelReport::default()).then(|| (&**tunnel).into()),
         }
     }
 }
@@ -152,6 +156,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
             stalls,
             test_frames,
             addresses_missing,
+            tunnel,
         } = report;
         let path =
             |it: wire::PathFinding| (it.address.into(), PathFinding { member: MemberId(it.member), works: it.works });
@@ -170,6 +175,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
                 areas,
                 mark: finding.mark.into(),
                 hazard: finding.hazard.into(),
+                kernel_without_drbd: finding.kernel_without_drbd.into(),
                 bytes_reserved: finding.bytes_reserved,
                 disk: super::maybe("disk", finding.disk)?.unwrap_or_default(),
                 late_writes: late_writes.transpose().map_err(at)?.unwrap_or_default(),
@@ -213,6 +219,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
                 (test_frames.into_iter().map(|(network, has_passed)| Ok((name("test_frames", &network)?, has_passed))))
                     .collect::<Result<_>>()?,
             ),
+            tunnel: Arc::new(super::maybe("tunnel", tunnel)?.unwrap_or_default()),
             addresses_missing: Arc::new(
                 (addresses_missing.into_iter())
                     .map(|(id, text)| Ok((ContainerId(id), super::network::address("addresses_missing", &text)?)))

@@ -90,5 +90,12 @@ same_fields! {
     Storage = wire::Storage { name, kind, registered, mark, settings with omit_default }
     StorageSettings = wire::StorageSettings {
         sync_rate, verify_every: verify_every_ns, replace_after: replace_after_ns, allows_overcommit, refuses_hazards,
+        encrypts, networks,
     }
+}
+
+super::fields::field_types! {
+    Arc<[cluster::Subnet]> as wire::Subnets:
+        |subnets| wire::Subnets { subnets: super::fields::unindexed::write(subnets) },
+        |sent| super::fields::unindexed::read(sent.subnets);
 }

@@ -6,7 +6,7 @@ use cluster::query::volumes::adoption::{FoundCopy, Peer};
 use cluster::{
     BlockVersion, Command, CopyDisk, CopyState, CopyStep, CopyTask, CopyTaskResult, CopyUsage, Damage, DroppedCopy,
     Extent, ForeignCopy, Mirror, MirrorAsk, MirrorCopy, MirrorDisk, MirrorFinding, MirrorVerification, MirrorWork,
-    Name, Seed, Swap, SyncStage, VolumeId,
+    Name, Seed, Swap, SyncStage, TunnelPeer, TunnelReport, VolumeId,
 };
 
 use super::fields::{empty_is_none, omit_default, same_fields};
@@ -23,7 +23,7 @@ same_variants! {
 same_fields! {
     Mirror = wire::Mirror {
         volume, storage, port, bytes, version, term, is_open, copies, is_new, swap, dropped,
-        behind_since: behind_since_unix_ms, work with omit_default,
+        behind_since: behind_since_unix_ms, work with omit_default, is_encrypted, is_switching,
     }
     MirrorCopy = wire::MirrorCopy {
         node, born, is_current, is_blank, reported, state, address, is_sealed, usage with omit_default,
@@ -57,8 +57,10 @@ same_fields! {
     MirrorOrder = wire::MirrorOrder {
         port, bytes, version, is_open, secret, own, peer, is_peer_up, peer_leaves, is_held_elsewhere, removes, is_fresh,
         can_seal, seals, is_peer_leaving, reports_usage, task, awaits_seed, seed, sync_rate, peer_spare,
-        copies_write_through,
+        copies_write_through, tunnel, steps_aside, unreadable_blocks,
     }
+    TunnelReport = wire::TunnelReport { key, address, addresses, fault }
+    TunnelPeer = wire::TunnelPeer { address, key, endpoint }
     Loan = wire::Loan { volume, storage, after, bytes }
 }
 
@@ -81,6 +83,7 @@ same_oneof! {
         AcceptLoss { node },
         StartSync,
         CancelSwap,
+        SwitchEncryption,
         Verify,
         VerifyNextPart,
         Repair { keeps, accepts_loss } in mirror_command::Repair,

@@ -41,6 +41,7 @@ fn order_holds_the_volumes_of_its_node() {
 #[test]
 fn mirror_keeps_its_work_and_its_damage() {
     let mut mirror = samples::volumes::mirror_at_work();
+    (mirror.is_encrypted, mirror.is_switching) = (true, true);
     let copy = &mut mirror.copies[0];
     copy.disk = cluster::CopyDisk { mark: 7, stamp: 8, is_outdated: true };
     (copy.was_stale, copy.adopts) = (true, "ab-own/3-4".into());

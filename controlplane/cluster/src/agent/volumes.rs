@@ -9,6 +9,7 @@ use crate::model::ids::{Name, VolumeId};
 use crate::model::mirror::MirrorCopy;
 use crate::model::mirror_work::{CopyTask, Seed};
 use crate::model::storage::Storage;
+use crate::model::tunnel::TunnelPeer;
 
 /// A volume that the node holds, or has a copy of.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,9 +61,23 @@ pub struct MirrorOrder {
     pub peer_spare: Option<u64>,
     /// The node of each copy makes every write durable, also one that asks for no flush.
     pub copies_write_through: bool,
+    /// The peer of an encrypted mirror. The address in `peer` is empty then, so that an older agent cannot connect.
+    pub tunnel: Option<TunnelPeer>,
+    /// The copy is to let the holder go on alone, as if its node left.
+    pub steps_aside: bool,
+    /// The offsets of blocks that a copy cannot read. Those that no file uses are to be discarded.
+    pub unreadable_blocks: Vec<u64>,
 }
 
 impl MirrorOrder {
+    /// Returns the address at which the peer's DRBD listens, if that is known.
+    pub fn peer_address(&self) -> Option<core::net::IpAddr> {
+        match &self.tunnel {
+            Some(peer) => Some(peer.address.0),
+            None => self.peer.as_ref()?.address.parse().ok(),
+        }
+    }
+
     /// Whether `disk` is that of the peer's copy, which a new copy would replace.
     pub fn is_peers_disk(&self, disk: &crate::MirrorDisk) -> bool {
         self.peer.as_ref().is_some_and(|peer| disk.has(peer.disk)) && !planted!("new-copy-replaces-a-moved-one")

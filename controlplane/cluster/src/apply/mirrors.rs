@@ -60,6 +60,7 @@ impl Step<'_> {
                     mirror.work.sync = SyncStage::Idle;
                 }
             }
+            MirrorCommand::SwitchEncryption => self.switch_encryption(&mut mirror)?,
             MirrorCommand::Verify => self.request_verification(&mut mirror)?,
             MirrorCommand::VerifyNextPart => self.verify_next_part(&mut mirror)?,
             MirrorCommand::Repair { keeps, accepts_loss } => self.repair(&mut mirror, *keeps, *accepts_loss)?,
@@ -324,6 +325,8 @@ impl Step<'_> {
             dropped: Vec::new(),
             behind_since: self.state.clock(),
             work,
+            is_encrypted: storage.encrypts(),
+            is_switching: false,
         });
     }
 

@@ -38,6 +38,7 @@ mod backups;
 mod backup_records;
 mod pins;
 mod mirrors;
+mod mirror_encryption;
 mod mirror_work;
 mod mirror_disks;
 mod storage_moves;

@@ -23,7 +23,15 @@ fn ceph_name(field: &'static str, name: &str) -> Result<(), Rejected> {
 }
 
 fn check_settings(kind: &StorageKind, settings: &StorageSettings) -> Result<(), Rejected> {
-    let StorageSettings { sync_rate, verify_every, replace_after, allows_overcommit, refuses_hazards: _ } = *settings;
+    let StorageSettings {
+        sync_rate,
+        verify_every,
+        replace_after,
+        allows_overcommit,
+        refuses_hazards: _,
+        encrypts: _,
+        networks: _,
+    } = *settings;
     let is_for_mirror = sync_rate.is_some() || verify_every.is_some() || replace_after.is_some();
     let (field, problem) = match () {
         () if is_for_mirror && !kind.is_mirror() => ("settings", "only a mirror syncs, verifies and replaces copies"),
@@ -147,6 +155,7 @@ impl Step<'_> {
         let known = self.state.storage(name).map(|it| it.kind.clone());
         let kind = kind.or(known.as_ref()).ok_or_else(|| not_found(Kind::Storage, name))?;
         check_settings(kind, change)?;
+        self.check_encryption(name, kind, change)?;
         if known.as_ref() != Some(kind) {
             self.register_storage(name, kind)?;
         }

@@ -131,7 +131,7 @@ impl Command {
             Command::Disk { disk: _, command: _ } => crate::level::DISKS,
             Command::Notification(_) => crate::level::NOTIFICATIONS,
             Command::Backup(command) => command.level(),
-            Command::ConfigureStorage { name: _, kind: _, settings: _ } => crate::level::DISK_FAULTS,
+            Command::ConfigureStorage { name: _, kind: _, settings } => settings.level().max(crate::level::DISK_FAULTS),
             Command::Mirror { command: MirrorCommand::Report { finding, .. }, .. }
                 if finding.result.is_some() || finding.usage != Default::default() =>
             {
@@ -152,6 +152,7 @@ impl Command {
                 | MirrorCommand::Verify
                 | MirrorCommand::VerifyNextPart
                 | MirrorCommand::Repair { .. } => crate::level::DISK_FAULTS,
+                MirrorCommand::SwitchEncryption => crate::level::TUNNELS,
             },
 
             Command::ResetBudget { container: _ }

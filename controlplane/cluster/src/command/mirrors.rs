@@ -30,6 +30,8 @@ pub enum MirrorCommand {
     StartSync,
     /// Keeps the copies as they are, because nothing needs the queued swap any more.
     CancelSwap,
+    /// Takes the next step towards the storage's setting for encryption.
+    SwitchEncryption,
     /// An operator requests a verification.
     Verify,
     VerifyNextPart,

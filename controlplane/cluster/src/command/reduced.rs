@@ -39,6 +39,12 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
         return report;
     }
     let mut kept = (*report).clone();
+    if level < crate::level::TUNNELS {
+        kept.tunnel = Arc::default();
+        for finding in Arc::make_mut(&mut kept.storages).values_mut() {
+            finding.kernel_without_drbd = Arc::default();
+        }
+    }
     if level < crate::level::SITE {
         // These members know no last resort: a container that they stop on such a node might start nowhere.
         for (network, _) in std::mem::take(&mut kept.test_frames).iter().filter(|(_, has_passed)| !**has_passed) {

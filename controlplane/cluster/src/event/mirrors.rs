@@ -25,6 +25,8 @@ pub enum MirrorNews {
     Verified,
     Damaged,
     RepairBegun,
+    Switching,
+    Switched,
 }
 
 impl MirrorEvent {
@@ -38,6 +40,8 @@ impl MirrorEvent {
             MirrorNews::Verified => "mirror-verified",
             MirrorNews::Damaged => "mirror-damaged",
             MirrorNews::RepairBegun => "mirror-repair-begun",
+            MirrorNews::Switching => "mirror-switching",
+            MirrorNews::Switched => "mirror-switched",
         }
     }
 }

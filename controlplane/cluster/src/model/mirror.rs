@@ -39,6 +39,12 @@ pub struct Mirror {
     pub behind_since: WallTime,
     #[added(13)]
     pub work: MirrorWork,
+    /// Its copies connect only through the tunnel.
+    #[added(14)]
+    pub is_encrypted: bool,
+    /// It has its turn to follow the storage's setting for encryption. For that its pair must close.
+    #[added(15)]
+    pub is_switching: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash)]
@@ -90,7 +96,7 @@ pub enum CopyState {
     Syncing(u8),
     Ready,
     Failed(Arc<str>),
-    /// Its node leaves, and waits for the other copy to go on alone.
+    /// It waits for the other copy to go on alone, because its node leaves or the mirror switches its encryption.
     Leaving,
 }
 

@@ -28,6 +28,7 @@ pub mod mirror;
 pub mod mirror_work;
 pub mod mirror_disk;
 pub mod network;
+pub mod tunnel;
 pub mod dhcp;
 pub mod link_options;
 pub mod interface;

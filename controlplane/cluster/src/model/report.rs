@@ -112,6 +112,10 @@ pub struct NodeReport {
     #[added(249)]
     #[level(SITE)]
     pub addresses_missing: Arc<BTreeMap<ContainerId, Address>>,
+    #[serde(default)]
+    #[added(250)]
+    #[level(TUNNELS)]
+    pub tunnel: Arc<super::tunnel::TunnelReport>,
 }
 
 /// News of one start, which includes the mounts of shared disks.
@@ -233,6 +237,11 @@ pub struct StorageFinding {
     #[added(45)]
     #[level(WAYS_BACK)]
     pub disk: super::mirror_disk::MirrorDisk,
+    /// Only for a mirror: the release of the newest installed kernel, if that lacks DRBD 8.4.
+    #[serde(default)]
+    #[added(46)]
+    #[level(TUNNELS)]
+    pub kernel_without_drbd: Arc<str>,
 }
 
 /// Whether a storage refuses the writes of this node to an image that another node has taken over, and if not, why.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::ids::{Name, Revision};
+use super::network::Subnet;
 use super::time::Span;
 use crate::level::Level;
 use crate::model::digest::{StableHash, Stream};
@@ -23,12 +24,13 @@ pub struct Storage {
     pub mark: Arc<str>,
     #[serde(default)]
     #[added(41)]
-    #[level(DISK_FAULTS)]
+    #[level(DISK_FAULTS, inside)]
     pub settings: StorageSettings,
 }
 
 /// The settings of a mirror or a Ceph pool that can change. `None` stands for the default, and in a change for no change.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
+#[first_level(sync_rate, verify_every, replace_after, allows_overcommit, refuses_hazards)]
 pub struct StorageSettings {
     /// Bytes a second for each sync and verification.
     pub sync_rate: Option<u64>,
@@ -39,6 +41,16 @@ pub struct StorageSettings {
     pub allows_overcommit: Option<bool>,
     /// A node on which a power cut can lose synced data gets no copies. Mirrors of older versions only raise an alarm.
     pub refuses_hazards: bool,
+    /// The traffic of its mirrors is to go through the tunnel. Each mirror follows in its turn.
+    #[serde(default)]
+    #[added(6)]
+    #[level(TUNNELS)]
+    pub encrypts: Option<bool>,
+    /// The subnets that carry the tunnel, the preferred one first. In a change, an empty list removes them.
+    #[serde(default)]
+    #[added(7)]
+    #[level(TUNNELS)]
+    pub networks: Option<Arc<[Subnet]>>,
 }
 
 impl StorageSettings {
@@ -46,13 +58,16 @@ impl StorageSettings {
     pub const SYNC_RATE: u64 = 200 << 20;
     pub const VERIFY_EVERY: Span = Span::seconds(30 * 24 * 60 * 60);
 
-    pub fn changed_by(self, change: &StorageSettings) -> StorageSettings {
+    pub fn changed_by(&self, change: &StorageSettings) -> StorageSettings {
+        let networks = change.networks.as_ref().or(self.networks.as_ref());
         StorageSettings {
             sync_rate: change.sync_rate.or(self.sync_rate),
             verify_every: change.verify_every.or(self.verify_every),
             replace_after: change.replace_after.or(self.replace_after),
             allows_overcommit: change.allows_overcommit.or(self.allows_overcommit),
             refuses_hazards: self.refuses_hazards,
+            encrypts: change.encrypts.or(self.encrypts),
+            networks: networks.filter(|networks| !networks.is_empty()).cloned(),
         }
     }
 }
@@ -75,6 +90,14 @@ impl Storage {
     pub fn replace_after(&self) -> Option<Span> {
         let StorageKind::Mirror { replace_after, .. } = self.kind else { return None };
         Some(self.settings.replace_after.unwrap_or(replace_after))
+    }
+
+    pub fn encrypts(&self) -> bool {
+        self.settings.encrypts == Some(true)
+    }
+
+    pub fn networks(&self) -> &[Subnet] {
+        self.settings.networks.as_deref().unwrap_or_default()
     }
 
     pub fn refuses_overcommit(&self) -> bool {

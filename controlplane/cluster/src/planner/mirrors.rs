@@ -162,7 +162,8 @@ fn repair(draft: &Draft, mirror: &Mirror, copies: &BTreeMap<NodeId, u32>) -> Opt
 /// Returns why the copy is given up.
 fn loss(draft: &Draft, mirror: &Mirror, copy: &MirrorCopy) -> Option<String> {
     let state = &draft.scratch;
-    let replace_after = state.storage(&mirror.storage)?.replace_after()?;
+    let storage = state.storage(&mirror.storage)?;
+    let replace_after = storage.replace_after()?;
     let Some(node) = state.node(copy.node) else { return Some("its node was removed".to_owned()) };
     let has_failed = matches!(volumes::state_of(state, copy), CopyState::Failed(_));
     let why = match node.up() {
@@ -170,6 +171,7 @@ fn loss(draft: &Draft, mirror: &Mirror, copy: &MirrorCopy) -> Option<String> {
         _ if matches!(node.intent, Intent::Maintenance { .. }) => return None,
         None => "been away",
         Some(_) if has_failed || !volumes::offers(state, node, &mirror.storage) => "had no working disk for it",
+        Some(_) if volumes::encryption::inability(state, node.id, storage).is_some() => "had no working tunnel for it",
         Some(_)
             if mirror.work.sync == SyncStage::Queued && !volumes::space::has_room_for_sync(state, mirror, node.id) =>
         {

@@ -127,6 +127,8 @@ pub(super) fn outlook(state: &State) -> Vec<String> {
         format!("{} runs its update program, {reboots}: {moves}", state.node_name(*node))
     };
     let order = "the nodes take turns, and that of the leader comes last".to_owned();
+    let kernel_warnings =
+        state.updates().nodes.keys().filter_map(|node| crate::query::volumes::kernels::warning(state, *node));
     state
         .updates()
         .nodes
@@ -134,5 +136,6 @@ pub(super) fn outlook(state: &State) -> Vec<String> {
         .map(of_node)
         .chain([order])
         .chain(crate::query::updates::majority_warning(state))
+        .chain(kernel_warnings.map(|warning| warning.to_string()))
         .collect()
 }

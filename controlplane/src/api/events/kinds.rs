@@ -20,7 +20,8 @@ const KINDS: &str = "\
     handover-ready incident-begun incident-ended job-begun job-done job-failed join-token-added join-token-removed \
     leftover-discarded live-move-begun member-added member-readdressed member-removed membership-changed memory-lost \
     memory-resumed mirror-copy-added mirror-copy-failed mirror-damaged mirror-degraded mirror-loss-accepted \
-    mirror-repair-begun mirror-verified mirror-whole moves-by-restart name-servers-set network-back network-changed \
+    mirror-repair-begun mirror-switched mirror-switching mirror-verified mirror-whole moves-by-restart \
+    name-servers-set network-back network-changed \
     network-lost network-registered network-removed network-state-lost node-class-changed node-drained node-fenced \
     node-intent-changed node-joined node-registered node-removed node-role-changed node-secret-renewed \
     notification-target-changed notification-target-removed path-back path-lost rebalance-begun rebalance-ended \

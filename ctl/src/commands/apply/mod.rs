@@ -128,7 +128,8 @@ pub(super) async fn make(session: &Session, what: What, desired: i32, restart: b
     match what {
         What::Storage(storage) => {
             let request = v1::RegisterStorageRequest { request_id, storage: Some(storage), probe: false };
-            session.client.ask(request).await.map(|it| it.revision)
+            // The nodes may have to try a tunnel.
+            session.client.ask_slowly(request).await.map(|it| it.revision)
         }
         What::Template(template) => {
             let request = v1::RegisterTemplateRequest { request_id, template: Some(template) };

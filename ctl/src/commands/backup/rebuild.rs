@@ -9,6 +9,7 @@ use proto::v1;
 use serde_json::json;
 
 use super::runs;
+use crate::commands::encryption::Encryption;
 use crate::commands::{apply, storage_facts};
 use crate::errors::CliError;
 use crate::manifest::What;
@@ -79,19 +80,28 @@ impl<'s> Rebuild<'s> {
 
     /// Returns the name that the storage `name` of `saved` has here.
     pub async fn storage(&mut self, saved: &v1::Manifest, name: &str) -> Result<String> {
-        let old = saved.storages.iter().find(|it| it.name == name).cloned().unwrap_or_default();
+        let mut old = saved.storages.iter().find(|it| it.name == name).cloned().unwrap_or_default();
         let same_name = self.here.storages.iter().find(|it| it.name == name);
         let same_place = self.here.storages.iter().find(|it| storage_facts::place(it) == storage_facts::place(&old));
         let found = same_name.or(same_place).map(|it| &it.name);
         if let Some(found) = self.storages.get(name).or(self.storage.as_ref()).or(found) {
             return Ok(found.clone());
         }
+        // They were those of the old site.
+        if let Some(networks) = old.settings.as_mut().and_then(|it| it.networks.take()) {
+            let subnets = networks.subnets.join(",");
+            self.note(format!(
+                "storage {name} had its own link; `storage set {name} --network {subnets}` sets it again"
+            ));
+        }
         let request = v1::RegisterStorageRequest { storage: Some(old.clone()), probe: true, ..Default::default() };
         let doing = format!(
-            "register storage {name} at {} again; mount it on the nodes, or name another with --storage",
+            "register storage {name} at {} again; mount it on the nodes, run `storage add` first, or name another with \
+             --storage",
             storage_facts::place(&old).1
         );
-        self.session.order(request, &doing).await?;
+        let wanted = old.settings.as_ref().map(Encryption::of).unwrap_or_default();
+        wanted.order(self.session, name, request, &doing).await?;
         self.note(format!("storage {name} is created"));
         self.here.storages.push(old);
         Ok(name.to_owned())

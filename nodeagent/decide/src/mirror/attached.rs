@@ -134,7 +134,8 @@ impl Keeper {
         // both disks are connected and up to date. Otherwise the only copy with the last writes could be discarded.
         let does_peer_hold_volume = order.is_held_elsewhere || device.is_peer_primary;
         let may_become_stale = !own.is_current || (does_peer_hold_volume && device.is_equal());
-        if self.stage == Stage::Leaving && order.can_seal && may_become_stale {
+        let leaves_pair = order.steps_aside || (self.stage == Stage::Leaving && order.can_seal);
+        if leaves_pair && may_become_stale {
             return CopyState::Leaving;
         }
 

@@ -10,7 +10,7 @@ mod pair;
 use std::sync::Arc;
 
 use cluster::agent::MirrorOrder;
-use cluster::{CopyState, MirrorAsk, MirrorCopy, Moment, Span};
+use cluster::{CopyState, MirrorAsk, MirrorCopy, Moment, Span, TUNNEL_INTERFACE};
 use serde::{Deserialize, Serialize};
 
 /// How far the node is with leaving.
@@ -87,6 +87,7 @@ pub enum Action {
     },
     /// Makes each write to the files durable before it completes. This is needed because DRBD's primary forgets a write
     /// before the secondary has flushed it (`receive_Barrier` in Linux), and DRBD never flushes the blocks of a sync.
+    /// Then turns off DRBD's own flushes, where they add nothing.
     WriteThrough,
     /// Makes a sync durable also on a file system that does not write through.
     Flush,
@@ -270,9 +271,12 @@ fn is_current_and_ready(copy: &MirrorCopy) -> bool {
 
 /// Returns the secret and the two addresses with which a copy is to listen. An address that is not known is empty.
 fn link_settings(order: &MirrorOrder) -> (u128, [String; 2]) {
-    let address_of = |copy: &Option<MirrorCopy>| match copy {
+    let own = match &order.own {
+        // The address inside the tunnel never changes, so a new address of the node needs no new connection.
+        Some(_) if order.tunnel.is_some() => TUNNEL_INTERFACE.to_owned(),
         Some(copy) => copy.address.to_string(),
         None => String::new(),
     };
-    (order.secret, [address_of(&order.own), address_of(&order.peer)])
+    let peer = order.peer_address().map(|address| address.to_string()).unwrap_or_default();
+    (order.secret, [own, peer])
 }

@@ -313,7 +313,7 @@ fn is_peer_current(order: &MirrorOrder) -> bool {
 
 /// Whether the peer's copy could accept a connection.
 fn can_listen(order: &MirrorOrder, peer: &MirrorCopy) -> bool {
-    let is_reachable = order.is_peer_up && !peer.address.is_empty();
+    let is_reachable = order.is_peer_up && order.peer_address().is_some();
     let has_failed = matches!(peer.state, CopyState::Failed(_));
     // A blank copy may still be made anew, so it must not be connected yet.
     is_reachable && !has_failed && !peer.is_blank

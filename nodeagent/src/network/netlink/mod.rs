@@ -4,7 +4,9 @@
 
 mod links;
 mod sources;
+mod tunnels;
 mod vlans;
+mod wireguard;
 
 use std::io;
 use std::net::IpAddr;
@@ -13,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use netlink_packet_core::{
     NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REQUEST, NetlinkBuffer, NetlinkDeserializable,
-    NetlinkMessage, NetlinkPayload,
+    NetlinkMessage, NetlinkPayload, NetlinkSerializable,
 };
 use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use netlink_packet_route::link::{
@@ -28,6 +30,8 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 use netlink_sys::{Socket, SocketAddr};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+pub use self::tunnels::{TunnelRoute, created};
+pub use self::wireguard::WireGuard;
 use super::layout::Route;
 
 /// `RTNLGRP_LINK` of the kernel.
@@ -124,7 +128,11 @@ impl Changes {
 
 impl Netlink {
     pub fn open() -> io::Result<Netlink> {
-        let mut socket = Socket::new(NETLINK_ROUTE)?;
+        Netlink::open_for(NETLINK_ROUTE)
+    }
+
+    fn open_for(protocol: isize) -> io::Result<Netlink> {
+        let mut socket = Socket::new(protocol)?;
         socket.bind_auto()?;
         socket.connect(&SocketAddr::new(0, 0))?;
         Ok(Netlink { socket, sequence: 0 })
@@ -347,7 +355,10 @@ impl Netlink {
         self.ask_as(message, flags)
     }
 
-    fn ask_as<T: NetlinkDeserializable>(&mut self, message: RouteNetlinkMessage, flags: u16) -> io::Result<Vec<T>> {
+    fn ask_as<Q, T: NetlinkDeserializable>(&mut self, message: Q, flags: u16) -> io::Result<Vec<T>>
+    where
+        Q: NetlinkSerializable + Into<NetlinkPayload<Q>>,
+    {
         self.sequence += 1;
         let mut request = NetlinkMessage::from(message);
         request.header.flags = NLM_F_REQUEST | flags;

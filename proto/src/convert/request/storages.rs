@@ -61,7 +61,7 @@ pub(super) fn register(storage: v1::Storage, state: &State) -> Result<Command> {
     {
         return Err(ConvertError::invalid("rbd.pool", format!("that pool is storage {} already", other.name)));
     }
-    Ok(match settings.map(settings_of).filter(|settings| *settings != StorageSettings::default()) {
+    Ok(match settings.map(settings_of).transpose()?.filter(|settings| *settings != StorageSettings::default()) {
         Some(settings) => Command::ConfigureStorage { name, kind: Some(kind), settings },
         None => Command::RegisterStorage { name, kind },
     })
@@ -72,20 +72,26 @@ fn or<T: Default + PartialEq>(given: T, usual: T) -> T {
     if given == T::default() { usual } else { given }
 }
 
-fn settings_of(given: v1::StorageSettings) -> StorageSettings {
+fn settings_of(given: v1::StorageSettings) -> Result<StorageSettings> {
     let span = |millis: u64| Span(millis.saturating_mul(1_000_000));
-    StorageSettings {
+    let subnets = |given: v1::MirrorNetworks| {
+        let parse = |text: &String| crate::convert::network::subnet("settings.networks", text.trim());
+        given.subnets.iter().map(parse).collect()
+    };
+    Ok(StorageSettings {
         sync_rate: given.sync_rate_bytes,
         verify_every: given.verify_every_ms.map(span),
         replace_after: given.replace_after_ms.map(span),
         allows_overcommit: given.allow_overcommit,
         refuses_hazards: false,
-    }
+        encrypts: given.encrypt,
+        networks: given.networks.map(subnets).transpose()?,
+    })
 }
 
 pub(super) fn update(asked: v1::UpdateStorageRequest, state: &State) -> Result<Command> {
     let name = super::storage(state, "storage", &asked.storage)?.name.clone();
-    Ok(Command::ConfigureStorage { name, kind: None, settings: settings_of(required("settings", asked.settings)?) })
+    Ok(Command::ConfigureStorage { name, kind: None, settings: settings_of(required("settings", asked.settings)?)? })
 }
 
 /// Returns the volume and the storage of a mirrored container or shared disk.

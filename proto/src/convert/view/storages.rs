@@ -201,6 +201,9 @@ pub fn storage(state: &State, storage: &Storage) -> v1::Storage {
         verify_every_ms: settings.verify_every.map(millis),
         replace_after_ms: settings.replace_after.map(millis),
         allow_overcommit: settings.allows_overcommit,
+        encrypt: settings.encrypts,
+        networks: (settings.networks.as_ref())
+            .map(|subnets| v1::MirrorNetworks { subnets: subnets.iter().map(ToString::to_string).collect() }),
     };
     let kind = match kind {
         StorageKind::Directory { path } => {
@@ -273,6 +276,7 @@ pub fn mirror(state: &State, mirror: &cluster::Mirror, is_silent: volumes::IsSil
         verified_unix_ms: mirror.work.verification.ended.map_or(0, |at| state.unix_ms(at)),
         verifying: volumes::verification_text(state, mirror).unwrap_or_default(),
         damage: volumes::damage_text(state, mirror).unwrap_or_default().to_string(),
+        encrypted: mirror.is_encrypted,
         copies: mirror.copies.iter().map(copy).collect(),
         alarm: volumes::trouble_seen(state, mirror, is_silent).unwrap_or_default().to_string(),
     }

@@ -406,6 +406,7 @@ pub fn commands() -> Vec<(String, Command)> {
         ("mirror", [volumes::commands(), volumes::work_commands()].concat()),
         ("configure_storage", volumes::configurations()),
         ("mirror_disk", volumes::disk_commands()),
+        ("mirror_encryption", volumes::encryption_commands()),
         ("notification", notifications::commands()),
         ("rebalance", updates::rebalancing()),
         ("update", updates::commands()),

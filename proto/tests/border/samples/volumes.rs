@@ -56,6 +56,8 @@ pub fn mirror() -> Mirror {
         dropped: vec![DroppedCopy { node: NodeId(4), born: 2, is_complete: false }],
         behind_since: WallTime(8),
         work: MirrorWork::default(),
+        is_encrypted: false,
+        is_switching: false,
     }
 }
 
@@ -189,9 +191,10 @@ pub fn configurations() -> Vec<Command> {
         replace_after: Some(Span(2)),
         allows_overcommit: Some(false),
         refuses_hazards: true,
+        ..StorageSettings::default()
     };
     [None, kinds().into_iter().next()]
-        .map(|kind| Command::ConfigureStorage { name: name("own"), kind, settings })
+        .map(|kind| Command::ConfigureStorage { name: name("own"), kind, settings: settings.clone() })
         .into()
 }
 
@@ -208,5 +211,30 @@ pub fn disk_commands() -> Vec<Command> {
         Command::ReportNode { node, incarnation: Incarnation(9), report },
         Command::Repair(RepairCommand::TakeCopies { storage: name("own"), node }),
         Command::Backup(cluster::command::BackupCommand::Create(Box::new(creation))),
+    ]
+}
+
+/// The commands with which level 18 encrypts mirrors.
+pub fn encryption_commands() -> Vec<Command> {
+    let address = cluster::Address([10, 1, 0, 2].into());
+    let configure = |encrypts, networks: &[cluster::Subnet]| {
+        let settings =
+            StorageSettings { encrypts: Some(encrypts), networks: Some(networks.into()), ..Default::default() };
+        Command::ConfigureStorage { name: name("own"), kind: None, settings }
+    };
+    let tunnel = cluster::TunnelReport {
+        key: [7; 32].into(),
+        address: Some(address),
+        addresses: [address].into(),
+        fault: "why".into(),
+    };
+    let finding = StorageFinding { kernel_without_drbd: "7.9.1".into(), ..StorageFinding::default() };
+    let report =
+        NodeReport { storages: Arc::new([(name("own"), finding)].into()), tunnel: tunnel.into(), ..Default::default() };
+    vec![
+        configure(true, &[cluster::Subnet::around(address, 24)]),
+        configure(false, &[]),
+        Command::ReportNode { node: NodeId(2), incarnation: Incarnation(9), report: report.into() },
+        Command::Mirror { volume: VOLUME, storage: name("own"), command: MirrorCommand::SwitchEncryption },
     ]
 }

@@ -50,6 +50,10 @@ pub struct Files {
     is_ahead: bool,
     /// It was a primary and did not end cleanly, so its disk may have writes that the peer's lacks.
     has_crashed: bool,
+    /// Its metadata still says that, although it has been synced since: DRBD writes the change only with the next one. So
+    /// a secondary can become the source of the sync after both nodes have lost their power (rule 40 of
+    /// `drbd_uuid_compare`).
+    has_old_mark: bool,
     /// It counts as up to date as soon as it is attached.
     is_peer_outdated: bool,
     is_outdated: bool,
@@ -62,15 +66,28 @@ struct Kernel {
     is_frozen: bool,
     /// A write that waits for the end of the freeze.
     waiting: Option<u64>,
-    /// The secret, and the peer's address.
-    listens: Option<(u128, String)>,
+    listens: Option<Listener>,
     discards: bool,
     is_sync_paused: bool,
     writes_through: bool,
 }
 
+struct Listener {
+    secret: u128,
+    own_address: String,
+    peer_address: String,
+}
+
 pub fn address_of(node: usize) -> String {
     format!("10.0.0.{}", node + 1)
+}
+
+/// Returns the address at which the copy of `node` listens under `order`.
+fn own_address(node: usize, order: &MirrorOrder) -> String {
+    match order.tunnel {
+        Some(_) => cluster::tunnel_address(super::log::CLUSTER, super::log::id_of(node)).to_string(),
+        None => address_of(node),
+    }
 }
 
 impl Drbd {
@@ -129,6 +146,13 @@ impl Drbd {
         })
     }
 
+    /// Whether two copies are connected outside the tunnel.
+    pub fn is_connected_in_plain_text(&self) -> bool {
+        let listener =
+            self.link.and_then(|[node, _]| Some((node, self.nodes[node].kernel.as_ref()?.listens.as_ref()?)));
+        listener.is_some_and(|(node, listener)| listener.own_address == address_of(node))
+    }
+
     /// Returns what a primary on `node` reads.
     pub fn content(&self, node: usize) -> Option<&Writes> {
         let source = [Some(node), self.peer_of(node)].into_iter().flatten().find(|it| self.disk(*it) == Disk::UpToDate);
@@ -173,6 +197,14 @@ impl Drbd {
     }
 
     pub fn break_link(&mut self, node: usize) {
+        if let Some(peer) = self.peer_of(node) {
+            self.files(node).has_old_mark = false;
+            self.files(peer).has_old_mark = false;
+        }
+        self.end_connection(node);
+    }
+
+    fn end_connection(&mut self, node: usize) {
         let Some(peer) = self.peer_of(node) else { return };
         let had_both = [node, peer].map(|it| self.disk(it)) == [Disk::UpToDate; 2];
         self.link = None;
@@ -185,7 +217,8 @@ impl Drbd {
     }
 
     pub fn power_off(&mut self, node: usize) {
-        self.break_link(node);
+        // The peer may lose its power before it notices.
+        self.end_connection(node);
         (self.nodes[node].kernel, self.nodes[node].has_disk_failed) = (None, false);
     }
 
@@ -218,8 +251,8 @@ impl Drbd {
     /// Connects two nodes, if they listen for each other and agree.
     pub fn meet(&mut self, both: [usize; 2]) {
         let listens = |(own, peer): (usize, usize)| {
-            let (secret, address) = self.nodes[own].kernel.as_ref()?.listens.as_ref()?;
-            (*address == address_of(peer) && !self.nodes[own].is_cut).then_some(*secret)
+            let [listener, other] = [own, peer].map(|node| self.nodes[node].kernel.as_ref()?.listens.as_ref());
+            (listener?.peer_address == other?.own_address && !self.nodes[own].is_cut).then_some(listener?.secret)
         };
         let secrets = [(both[0], both[1]), (both[1], both[0])].map(listens);
         if self.link.is_some() || secrets.contains(&None) {
@@ -241,6 +274,7 @@ impl Drbd {
             if is_compared {
                 let files = self.files(side);
                 files.is_outdated = false;
+                files.has_old_mark = files.has_crashed && !is_primary;
                 (files.has_crashed, files.is_peer_outdated) = (is_primary, target.is_some_and(|it| it != side));
             }
             self.kernel(side).discards = false;
@@ -277,7 +311,7 @@ impl Drbd {
     }
 
     pub fn carry_out(&mut self, node: usize, action: Action, order: &MirrorOrder) -> Result<(), &'static str> {
-        let peer = order.peer.as_ref().map(|peer| peer.address.to_string()).unwrap_or_default();
+        let peer = order.peer_address().map(|address| address.to_string()).unwrap_or_default();
         match action {
             Action::Up { creates } => return self.attach(node, creates, order),
             Action::RemoveDropped => self.nodes[node].files = None,
@@ -285,12 +319,11 @@ impl Drbd {
             Action::WriteThrough => self.kernel(node).writes_through = true,
             Action::PauseSync(is_on) => self.kernel(node).is_sync_paused = is_on,
             Action::ProbePeer => {
-                let answers = |(at, side): (usize, &Side)| {
-                    address_of(at) == peer
-                        && !side.is_cut
-                        && side.kernel.as_ref().is_some_and(|it| it.listens.is_some())
+                let answers = |side: &Side| {
+                    let listener = side.kernel.as_ref().and_then(|kernel| kernel.listens.as_ref());
+                    !side.is_cut && listener.is_some_and(|listener| listener.own_address == peer)
                 };
-                return if !self.nodes[node].is_cut && self.nodes.iter().enumerate().any(answers) {
+                return if !self.nodes[node].is_cut && self.nodes.iter().any(answers) {
                     Ok(())
                 } else {
                     Err("no answer")
@@ -301,7 +334,9 @@ impl Drbd {
                 self.nodes[node].kernel = None;
             }
             Action::Connect { discards } => {
-                (self.kernel(node).listens, self.kernel(node).discards) = (Some((order.secret, peer)), discards)
+                let listener =
+                    Listener { secret: order.secret, own_address: own_address(node, order), peer_address: peer };
+                (self.kernel(node).listens, self.kernel(node).discards) = (Some(listener), discards)
             }
             Action::Disconnect | Action::AbortStalledSync => {
                 self.break_link(node);
@@ -352,11 +387,14 @@ impl Drbd {
                 is_consistent,
                 is_ahead,
                 has_crashed,
+                has_old_mark: false,
                 is_peer_outdated,
                 is_outdated: false,
             });
         }
-        let disk = match self.files(node) {
+        let files = self.files(node);
+        files.has_crashed |= files.has_old_mark;
+        let disk = match files {
             Files { is_consistent: false, .. } => Disk::Inconsistent,
             Files { is_outdated: true, .. } => Disk::Outdated,
             Files { is_peer_outdated: true, .. } => Disk::UpToDate,

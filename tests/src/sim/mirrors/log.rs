@@ -17,6 +17,7 @@ pub struct Log {
     pub events: Vec<&'static str>,
 }
 
+pub const CLUSTER: ClusterId = ClusterId(7);
 pub const WEB: ContainerId = ContainerId(1);
 
 fn name(text: &str) -> Name {
@@ -38,7 +39,7 @@ impl Log {
             added: Revision(1),
         };
         let members = (1..=3).map(member).collect();
-        let state = State::bootstrap(Bootstrap { cluster: ClusterId(7), settings: Settings::default(), members });
+        let state = State::bootstrap(Bootstrap { cluster: CLUSTER, settings: Settings::default(), members });
         let mut log = Log { state, now: WallTime(1_000_000), violation: None, events: Vec::new() };
         let (storage, template) = (name("own"), name("debian"));
         let kind = StorageKind::Mirror {
@@ -86,6 +87,13 @@ impl Log {
         self.violation = self.violation.take().or(invariants::check(&self.state).first().map(|it| format!("{it:?}")));
         self.events.extend(applied.events.iter().map(Event::kind));
         applied.outcome
+    }
+
+    pub fn set_encryption(&mut self, is_on: bool) {
+        let authorities = Authorities { certificates: Arc::new([Arc::from([1])]), accepts_plain: false };
+        let _ = self.commit(Command::SetAuthorities(authorities));
+        let settings = StorageSettings { encrypts: Some(is_on), ..StorageSettings::default() };
+        self.commit(Command::ConfigureStorage { name: name("own"), kind: None, settings }).expect("it is valid");
     }
 
     pub fn plan(&mut self) {
@@ -146,7 +154,10 @@ impl Log {
     pub fn report_disk(&mut self, node: usize, disk: MirrorDisk) {
         let id = id_of(node);
         let storages = Arc::new([(name("own"), StorageFinding { disk, ..StorageFinding::default() })].into());
-        let report = Arc::new(NodeReport { storages, feature_level: level::NEWEST, ..NodeReport::default() });
+        let address = super::drbd::address_of(node).parse().ok().map(Address);
+        let key = [node as u8; TunnelReport::KEY_BYTES].into();
+        let tunnel = Arc::new(TunnelReport { key, address, ..TunnelReport::default() });
+        let report = Arc::new(NodeReport { storages, tunnel, feature_level: level::NEWEST, ..NodeReport::default() });
         let _ = self.commit(Command::ReportNode {
             node: id,
             incarnation: self.incarnation(node).unwrap_or_default(),

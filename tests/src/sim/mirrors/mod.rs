@@ -1,7 +1,7 @@
 //! Simulates one mirrored container on three nodes: the real log, planner and [`Keeper`], and DRBD as `drbd` has it. Orders,
 //! reports and the steps of agents take their time, while nodes, links, agents and disks fail and an operator moves the
-//! container. It must never read a disk that lacks an acknowledged write (NoLostWrite). After the repair it must run, on two
-//! equal copies (MirrorRecovers).
+//! container or switches the encryption. It must never read a disk that lacks an acknowledged write (NoLostWrite). After the
+//! repair it must run, on two equal copies that are connected as the storage says (MirrorRecovers).
 
 mod disks;
 mod drbd;
@@ -104,7 +104,15 @@ pub fn run(seed: u64, is_traced: bool) -> Outcome {
     // A stream of its own leaves the course of the other seeds as it is.
     let mut shutdowns = Some(Chance::new(seed, "shutdowns")).filter(|_| seed.is_multiple_of(3));
     let mut stalls = Some(Chance::new(seed, "stalls")).filter(|_| seed.is_multiple_of(5));
+    let mut switches = Some(Chance::new(seed, "encryption")).filter(|_| seed % 7 < 2);
     let broken = loop {
+        if let Some(chance) = switches.as_mut().filter(|_| world.tick < FAULTS)
+            && chance.one_in(150)
+        {
+            let is_on = chance.one_in(2);
+            world.log.set_encryption(is_on);
+            world.note(0, |_| format!("sees encryption set to {is_on}"));
+        }
         if let Some(chance) = stalls.as_mut().filter(|_| world.tick < FAULTS)
             && chance.one_in(15)
         {
@@ -436,6 +444,8 @@ impl World {
         };
         let content = |node: usize| self.drbd.nodes[node].files.as_ref().map(|files| &files.writes);
         let copies: Vec<_> = (0..NODES).filter(|node| mirror.copy_on(id_of(*node)).is_some()).map(content).collect();
-        self.runs_on().is_some() && copies[0] == copies[1] && mirror.dropped.is_empty()
+        let is_pending = mirror.is_switching || volumes::encryption::is_pending(&self.log.state, mirror);
+        let has_switched = !is_pending && self.drbd.is_connected_in_plain_text() != mirror.is_encrypted;
+        self.runs_on().is_some() && copies[0] == copies[1] && mirror.dropped.is_empty() && has_switched
     }
 }

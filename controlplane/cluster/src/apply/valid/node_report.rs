@@ -13,6 +13,7 @@ use crate::model::machine::Machine;
 use crate::model::node::NodeFacts;
 use crate::model::report::{Forwarding, NodeReport, StartFinding, StorageFinding};
 use crate::model::resources::Resources;
+use crate::model::tunnel::{TUNNEL_NETWORKS_MAX, TunnelReport};
 
 /// On all storages of a node together.
 const TEMPLATES_MAX: usize = 10_000;
@@ -64,7 +65,9 @@ pub(in crate::apply) fn report(report: &NodeReport) -> Result<(), Rejected> {
         stalls,
         test_frames,
         addresses_missing,
+        tunnel,
     } = report;
+    tunnel_report(tunnel)?;
     if test_frames.len() > networks.len() {
         return Err(invalid("report.test_frames", "there are more than there are networks"));
     }
@@ -110,6 +113,18 @@ pub(in crate::apply) fn report(report: &NodeReport) -> Result<(), Rejected> {
     networks.values().try_for_each(|fault| line("report.networks", fault, FAULT_MAX))?;
     storage_findings(storages)?;
     start_findings(starts)
+}
+
+fn tunnel_report(report: &TunnelReport) -> Result<(), Rejected> {
+    const FIELD: &str = "report.tunnel";
+    let TunnelReport { key, address: _, addresses, fault } = report;
+    if !key.is_empty() && key.len() != TunnelReport::KEY_BYTES {
+        return Err(invalid(FIELD, format!("its key has {} bytes, not {}", key.len(), TunnelReport::KEY_BYTES)));
+    }
+    if addresses.len() > TUNNEL_NETWORKS_MAX {
+        return Err(invalid(FIELD, format!("at most {TUNNEL_NETWORKS_MAX} addresses are allowed")));
+    }
+    line(FIELD, fault, FAULT_MAX)
 }
 
 fn machine(machine: &Machine) -> Result<(), Rejected> {
@@ -187,7 +202,7 @@ fn storage_findings(storages: &BTreeMap<Name, StorageFinding>) -> Result<(), Rej
     if storages.values().any(|finding| finding.disk.stamps.len() > crate::STAMPS_MAX) {
         return Err(invalid("storages", "a disk has too many stamps"));
     }
-    let texts = storages.values().flat_map(|finding| [&finding.fault, &finding.mark, &finding.hazard]);
+    let texts = storages.values().flat_map(|it| [&it.fault, &it.mark, &it.hazard, &it.kernel_without_drbd]);
     texts.chain(versions).try_for_each(|text| line("report.storages", text, FAULT_MAX))
 }
 

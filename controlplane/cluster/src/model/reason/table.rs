@@ -165,6 +165,8 @@ reasons! {
     DiskLacksSpace { storage: Name, volume: String } =>
         "its disk for storage {storage} lacks space for the content of {volume}";
     DiskOvercommitted { storage: Name } => "its disk for storage {storage} would be overcommitted";
+    CannotEncrypt { storage: Name, fault: Text } => "storage {storage} is encrypted, and that fails there: {fault}";
+    AgentCannotEncrypt { storage: Name } => "storage {storage} is encrypted, and its agent is too old for that";
     CopyCurrent => "current";
     CopyMovedWithDisk { node: String, storage: Name } =>
         "its disk is in {node} now; `quoratectl storage adopt {storage} --node {node}` takes it over there";
@@ -172,6 +174,7 @@ reasons! {
     CopyCurrentButDown => "was current when its node went down";
     CopyStaleAndDown => "stale, and its node is down";
     CopyLeaves => "its node leaves";
+    CopySwitches => "disconnects for a moment, to switch its encryption";
     CopyFailed { fault: Text } => "failed: {fault}";
     CopyLostDisk { fault: Text } => "its disk is lost: {fault}";
     CopySyncs { percent: u32 } => "catching up, {percent} % done";

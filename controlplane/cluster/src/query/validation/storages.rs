@@ -8,8 +8,10 @@ use super::cluster_wide::named;
 use super::{Check, Verdict};
 use crate::model::alarm::AlarmText;
 use crate::model::mirror::{Mirror, MirrorCopy};
+use crate::model::node::Node;
 use crate::model::report::{LateWrites, NfsMount, StorageFinding};
 use crate::model::storage::{Storage, StorageKind};
+use crate::model::tunnel::TUNNEL_PORT;
 use crate::query::volumes;
 use crate::state::State;
 
@@ -21,7 +23,10 @@ pub fn shared_storage(state: &State, storage: &Storage) -> Vec<Check> {
     let findings = up
         .filter_map(|node| Some((node.name.as_str(), state.node_report(node.id)?.report.storages.get(&storage.name)?)));
     let mut checks = judge(storage, &findings.collect::<Vec<_>>());
-    checks.extend(storage.kind.is_mirror().then(|| copies(state, storage)));
+    if storage.kind.is_mirror() {
+        checks.extend([copies(state, storage), encryption(state, storage)]);
+        checks.extend(next_kernels(state, storage));
+    }
     if storage.kind.has_devices() {
         checks.extend(disks(state, storage));
     }
@@ -50,6 +55,45 @@ fn disks(state: &State, storage: &Storage) -> Vec<Check> {
     let damage = state.mirrors().filter(|it| it.storage == storage.name).find_map(|it| volumes::damage_text(state, it));
     let damage = damage.map(|text| warn(Check::new("equal-copies", name, "equal and readable"), &text));
     [room].into_iter().chain(hazard).chain(damage).collect()
+}
+
+fn encryption(state: &State, storage: &Storage) -> Check {
+    let name = &storage.name;
+    let check = Check::new("mirror-encryption", name.as_str(), "encrypted");
+    if !storage.encrypts() {
+        let measured = "its traffic is unencrypted, so others on that network can read and change the volumes";
+        let remedy = format!("open UDP port {TUNNEL_PORT}, and run `quoratectl storage set {name} --encrypt on`");
+        return check.bad(Verdict::Warn, measured, remedy);
+    }
+
+    let all = || state.mirrors().filter(|mirror| mirror.storage == *name);
+    let unencrypted = all().filter(|mirror| !mirror.is_encrypted).count();
+    let lack = all().find_map(|mirror| volumes::encryption::lack_in_pair(state, storage, mirror));
+    if unencrypted > 0 {
+        let blocker = volumes::encryption::blocker(state, storage).map(|mirror| state.volume_name(mirror.volume));
+        let remedy = lack.or(blocker.map(|volume| format!("wait until {volume} has two current copies")));
+        let measured = format!("{unencrypted} of its {} volumes are still unencrypted", all().count());
+        return check.bad(Verdict::Warn, measured, remedy.unwrap_or("wait; they switch one at a time".to_owned()));
+    }
+
+    let mut up = state.nodes().filter(|node| volumes::offers(state, node, name));
+    let inability =
+        |node: &Arc<Node>| Some(format!("{}: {}", node.name, volumes::encryption::inability(state, node.id, storage)?));
+    match up.find_map(inability).or(lack) {
+        Some(lack) => check.bad(Verdict::Warn, lack, "correct that; mirrors never fall back to plain text"),
+        None => check.good("its traffic is encrypted"),
+    }
+}
+
+/// Warns of each node of the storage whose newest kernel lacks DRBD 8.4.
+fn next_kernels(state: &State, storage: &Storage) -> Vec<Check> {
+    let nodes = state.nodes().filter(|node| volumes::offers(state, node, &storage.name));
+    let check_of = |node: &Arc<Node>| {
+        let (measured, remedy) = volumes::kernels::warning(state, node.id)?.fault_and_remedy();
+        let check = Check::new("next-kernel", &format!("{} on {}", storage.name, node.name), "DRBD 8.4");
+        Some(check.bad(Verdict::Warn, measured, remedy))
+    };
+    nodes.filter_map(check_of).collect()
 }
 
 fn copies(state: &State, storage: &Storage) -> Check {

@@ -1,7 +1,7 @@
 //! Says what is wrong with a mirror, how far its repair is, and what an operator can do.
 
 use super::damage::{damage_text, option_for};
-use super::{Reach, loss_on, offers, queue, reach, size_text, space, state_of};
+use super::{Reach, encryption, loss_on, offers, queue, reach, size_text, space, state_of};
 use crate::model::alarm::{Alarm, AlarmKind, AlarmText};
 use crate::model::ids::NodeId;
 use crate::model::mirror::{CopyState, Mirror, MirrorCopy};
@@ -122,6 +122,7 @@ pub fn copy_condition(state: &State, mirror: &Mirror, copy: &MirrorCopy) -> Reas
         (_, true) if copy.was_stale => Reason::CopyStaleByRecovery,
         (_, true) if !is_up => Reason::CopyCurrentButDown,
         (_, false) if !is_up => Reason::CopyStaleAndDown,
+        (CopyState::Leaving, _) if mirror.is_switching => Reason::CopySwitches,
         (CopyState::Leaving, _) => Reason::CopyLeaves,
         (CopyState::Failed(fault), _) => Reason::CopyFailed { fault: fault.clone() },
         _ if let Some(fault) =
@@ -172,6 +173,7 @@ pub fn trouble_seen(state: &State, mirror: &Mirror, is_silent: IsSilent) -> Opti
     Some(match (&good[..], &bad[..]) {
         // A silent node may be booting. It is too early for the last resort.
         ([], _) if bad.iter().any(|copy| is_silent(copy.node)) => has_none().then("check the silent machine"),
+        ([], _) if are_kept_apart(state, mirror) => has_none().then_all(repair(state, mirror, bad[0])),
         ([], _) => has_none().then(last_resort(state, mirror)),
         ([only], []) => AlarmText::new(format!("{name} has only one copy, on {}", state.node_name(only.node)))
             .because(format!("it needs another node that can use storage {}, and has space", mirror.storage)),
@@ -185,7 +187,8 @@ pub fn trouble_seen(state: &State, mirror: &Mirror, is_silent: IsSilent) -> Opti
 }
 
 fn repair(state: &State, mirror: &Mirror, behind: &MirrorCopy) -> Option<String> {
-    let replace_after = state.storage(&mirror.storage)?.replace_after()?;
+    let storage = state.storage(&mirror.storage)?;
+    let replace_after = storage.replace_after()?;
     let is_kept = state.node(behind.node).is_some_and(|node| matches!(node.intent, Intent::Maintenance { .. }));
     let is_up = state.node(behind.node).is_some_and(|node| node.up().is_some());
     let has_spare = state.nodes().any(|node| mirror.copy_on(node.id).is_none() && offers(state, node, &mirror.storage));
@@ -196,14 +199,18 @@ fn repair(state: &State, mirror: &Mirror, behind: &MirrorCopy) -> Option<String>
         {
             None
         }
-        CopyState::Unknown | CopyState::Unproven if is_up => {
-            Some(format!("if that lasts, open TCP port {} between them", mirror.port))
-        }
+        CopyState::Unknown | CopyState::Unproven if is_up => encryption::remedy(state, storage, mirror),
         CopyState::Failed(_) | CopyState::Unknown if has_spare && !is_kept => {
             Some(format!("once it has been behind for {replace_after}, another node gets a new copy"))
         }
         _ => None,
     }
+}
+
+/// Whether both copies of an encrypted mirror are there, and only wait for their connection. Neither is lost then.
+fn are_kept_apart(state: &State, mirror: &Mirror) -> bool {
+    let waiting = mirror.copies.iter().filter(|copy| *state_of(state, copy) == CopyState::Unproven);
+    mirror.is_encrypted && waiting.count() == 2
 }
 
 fn last_resort(state: &State, mirror: &Mirror) -> String {

@@ -30,6 +30,9 @@ pub(crate) fn check_ask(
         MirrorAsk::Seal if copy.is_sealed || !mirror.is_open => Err("the log proves it already"),
         MirrorAsk::Alone | MirrorAsk::Seal if !is_proven => Err("its copy has not been compared with the other"),
         MirrorAsk::Open | MirrorAsk::Rejoined if mirror.copies.len() < 2 => Err("there is no other copy"),
+        MirrorAsk::Open if !mirror.is_open && volumes::encryption::is_pending(state, mirror) => {
+            Err("it has yet to switch its encryption")
+        }
         MirrorAsk::Open if awaits_turn(state, mirror) && mirror.work.task.is_some() => {
             Err("its sync has not had its turn")
         }

@@ -1,14 +1,17 @@
 //! Volumes on storages of the kinds mirror and rbd: who holds each, how large it is, and which node reads one that nobody
 //! holds. `reach` says which nodes can use the copies of a mirror, `orders` what a node must know, and `alarms` what is
 //! wrong. `room` counts disk room, `fill` warns of full file systems on every kind, and `stalls` judges those that
-//! do not answer. `queue` orders syncs and verifications, and `damage` tells what those have found.
+//! do not answer. `queue` orders syncs and verifications, and `damage` tells what those have found. `encryption` moves
+//! mirrors into the tunnel, and `kernels` warns of a kernel that mirrors cannot use.
 //! See docs/internals/design/volumes.md.
 
 mod alarms;
 pub mod adoption;
 pub(crate) mod asks;
 mod damage;
+pub mod encryption;
 pub mod fill;
+pub mod kernels;
 mod orders;
 mod failing;
 mod queue;

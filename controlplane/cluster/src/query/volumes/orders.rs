@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use planted::planted;
 
-use super::{Owner, bytes, holder, loss_on, space, takes_tasks, volumes_of};
+use super::{Owner, bytes, encryption, holder, loss_on, space, takes_tasks, volumes_of};
 use crate::agent::{Loan, MirrorOrder, WatchedVolume};
 use crate::model::digest;
 use crate::model::ids::{Incarnation, NodeId, VolumeId};
@@ -60,6 +60,7 @@ fn order(state: &State, mirror: &Mirror, node: NodeId) -> MirrorOrder {
     let is_peer_leaving = peer.is_some_and(|peer| peer.state == CopyState::Leaving);
     let shown = |peer: &MirrorCopy| MirrorCopy {
         state: if is_peer_leaving { CopyState::Unknown } else { peer.state.clone() },
+        address: if mirror.is_encrypted { Arc::default() } else { Arc::clone(&peer.address) },
         ..peer.clone()
     };
     let is_up = |peer: &MirrorCopy| state.node(peer.node).is_some_and(|node| node.up().is_some());
@@ -82,6 +83,8 @@ fn order(state: &State, mirror: &Mirror, node: NodeId) -> MirrorOrder {
     let examined = finding.filter(|it| it.is_usable() || !it.disk.stamps.is_empty());
     let may_have_copy = |copy: &MirrorCopy| examined.map_or(copy.disk.is_known(), |it| it.disk.has(copy.disk));
     let is_dropped = mirror.dropped.iter().any(|copy| copy.node == node) && !mirror.copies.iter().any(may_have_copy);
+    let is_held_elsewhere = holder(state, mirror).is_some_and(|holder| holder != node);
+    let unreadable_blocks = work.damage.blocks.iter().filter(|block| block.digest.is_none());
     MirrorOrder {
         port: mirror.port,
         bytes: mirror.bytes,
@@ -92,8 +95,8 @@ fn order(state: &State, mirror: &Mirror, node: NodeId) -> MirrorOrder {
         own,
         peer: peer.map(shown),
         is_peer_up: peer.is_some_and(is_up) && !is_peer_leaving && !is_peer_lost,
-        peer_leaves: is_peer_leaving || is_peer_lost || is_swapped,
-        is_held_elsewhere: holder(state, mirror).is_some_and(|holder| holder != node),
+        peer_leaves: is_peer_leaving || is_peer_lost || is_swapped || encryption::closer(state, mirror) == Some(node),
+        is_held_elsewhere,
         // Until the new copy is complete, the files of the old one are all that a second failure would leave.
         removes: mirror.is_whole() && !has_saved_blocks && is_dropped,
         can_seal: state.has_level(crate::level::SHUTDOWN),
@@ -106,6 +109,9 @@ fn order(state: &State, mirror: &Mirror, node: NodeId) -> MirrorOrder {
         sync_rate: state.storage(&mirror.storage).map_or(0, |storage| storage.sync_rate()),
         peer_spare: peer.filter(|_| mirror.is_open).and_then(|peer| space::spare(state, peer.node, &mirror.storage)),
         copies_write_through: takes_tasks(state, mirror) && !mirror.copies.iter().any(has_hazard),
+        tunnel: peer.filter(|_| mirror.is_encrypted).and_then(|peer| encryption::tunnel_peer(state, node, peer.node)),
+        steps_aside: mirror.is_switching && is_held_elsewhere,
+        unreadable_blocks: unreadable_blocks.map(|block| block.offset).collect(),
     }
 }
 

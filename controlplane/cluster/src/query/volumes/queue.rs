@@ -19,7 +19,6 @@ use crate::state::State;
 const SHORT_BYTES: u64 = 1 << 30;
 /// Time that a new copy needs at most to reach the queue of syncs, if its port is open.
 const QUEUED_WITHIN: Span = Span::seconds(30);
-/// Things that a sync can wait for.
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Queue {
@@ -148,7 +147,7 @@ pub fn next_verification(state: &State, mirror: &Mirror) -> Option<WallTime> {
     }
 }
 
-/// Returns the commands that start the syncs and verifications whose turn has come.
+/// Returns the commands that start the syncs, verifications and switches of encryption whose turn has come.
 pub fn due_work<'s>(state: &'s State, now: WallTime, failing: &FailingSyncs) -> Vec<(&'s Mirror, MirrorCommand)> {
     let (mut load, mut due) = (Load::default(), Vec::new());
     let mut syncs: Vec<&Mirror> =
@@ -176,6 +175,7 @@ pub fn due_work<'s>(state: &'s State, now: WallTime, failing: &FailingSyncs) -> 
     if !state.is_going_off() {
         due.extend(due_verifications(state, now, load).into_iter().map(|it| (it, MirrorCommand::VerifyNextPart)));
     }
+    due.extend(super::encryption::due_switches(state).into_iter().map(|it| (it, MirrorCommand::SwitchEncryption)));
     due
 }
 

@@ -68,6 +68,8 @@ pub fn lack_of_room(state: &State, node: NodeId, storage: &Storage, volume: Volu
     let (name, mirror) = (&storage.name, state.mirror(volume, &storage.name));
     if !storage.kind.is_mirror() || mirror.is_some_and(|it| it.copy_on(node).is_some()) {
         return None;
+    } else if let Some(reason) = super::encryption::lack_for_copy(state, node, storage, mirror.map(|it| &**it)) {
+        return Some(reason);
     } else if is_nearly_full(state, node, name) {
         return Some(Reason::DiskTooFull { storage: name.clone() });
     } else if has_copy_of_another(state, node, name) {

@@ -1,6 +1,7 @@
 //! Tests the placement of copies and the moves between storages, with nodes that carry out every order at once.
 
 mod disk_faults;
+mod encryption;
 mod moved_disks;
 mod stalled;
 

@@ -98,7 +98,8 @@ pub fn choose<'a>(cards: &'a [Card], name: Option<&str>) -> Result<&'a Card, Cli
     let is_default = |route: &Route| route.dst == "default" && route.table.is_none();
     let mut candidates: Vec<&Card> = cards.iter().filter(|card| card.routes.iter().any(is_default)).collect();
     if candidates.is_empty() {
-        candidates = cards.iter().filter(|card| card.addresses().next().is_some()).collect();
+        let others = cards.iter().filter(|card| card.name != cluster::TUNNEL_INTERFACE);
+        candidates = others.filter(|card| card.addresses().next().is_some()).collect();
     }
     match candidates[..] {
         [card] => Ok(card),

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use decide::mirror::Content;
@@ -136,7 +136,9 @@ resource {name} {{
 
 /// Creates a loop device for the file at `path`. Returns a handle that keeps it alive, and its path.
 pub fn open_loop_device(path: &Path) -> Result<(File, PathBuf)> {
-    let file = File::options().read(true).write(true).open(path).step(format_args!("open {}", path.display()))?;
+    // ext4 makes a zeroed range durable only for a file that was opened so (`ext4_zero_range`).
+    let file = File::options().read(true).write(true).custom_flags(libc::O_DSYNC).open(path);
+    let file = file.step(format_args!("open {}", path.display()))?;
     // Use direct I/O. The page cache would acknowledge writes that fail later, in a flush, and DRBD carries on after a
     // failed flush. An error here is ignored, because some file systems have no direct I/O.
     let _ = fcntl_setfl(&file, OFlags::DIRECT);

@@ -50,10 +50,15 @@ pub fn check() -> Result<()> {
     }
     load("drbd")?;
     let version = fs::read_to_string("/sys/module/drbd/version").unwrap_or_default();
-    if !version.starts_with("8.4.") {
+    if !is_supported(&version) {
         return Err(StorageError::DrbdVersion(version.trim().to_owned()));
     }
     Ok(())
+}
+
+/// Never widen this to DRBD 9, although that can emulate 8.4: its `disconnect` ends the freeze of writes.
+pub fn is_supported(version: &str) -> bool {
+    version.starts_with("8.4.")
 }
 
 /// Runs a program of drbd-utils, and returns its output.
@@ -76,7 +81,7 @@ pub struct Resource {
     /// The copy's run directory: its own directory in the agent's run folder.
     pub directory: PathBuf,
     pub order: MirrorOrder,
-    /// The address of this node.
+    /// The address at which this copy listens.
     pub address: Option<IpAddr>,
 }
 
@@ -171,7 +176,7 @@ impl Resource {
     }
 
     /// Sets the file attribute `S` (synchronous writes) on the data file, which makes each later write durable. Then
-    /// flushes the earlier writes.
+    /// flushes the earlier writes, and turns off DRBD's flushes.
     fn write_through(&self) -> Result<()> {
         let file = File::open(self.data())?;
         let flag_result = ioctl_getflags(&file).and_then(|flags| ioctl_setflags(&file, flags | IFlags::SYNC));
@@ -180,7 +185,28 @@ impl Resource {
         if !is_unsupported {
             flag_result.step("set the flags of its file")?;
         }
-        Ok(file.sync_all()?)
+        file.sync_all()?;
+
+        // A failure costs only speed, so it must not keep the copy from connecting.
+        if let Err(error) = self.stop_flushing() {
+            tracing::warn!(
+                port = self.minor,
+                error = crate::chain(&error),
+                "DRBD keeps its flushes, which slows writes"
+            );
+        }
+        Ok(())
+    }
+
+    /// Keeps DRBD from flushing a file whose writes are durable anyway. Each flush would commit the time of the file's
+    /// last change, which costs a secondary two more flushes of its disk for each synced write.
+    fn stop_flushing(&self) -> Result<()> {
+        // On Btrfs the file attribute `S` does not make a new hole durable.
+        let needs_flushes = !durability::writes_through(&self.data()) || durability::is_btrfs(&self.copies);
+        if needs_flushes || !proc_drbd::is_flushing(&proc_drbd::read()?, self.minor) {
+            return Ok(());
+        }
+        self.on_device("disk-options", "--disk-flushes=no --disk-drain=no")
     }
 
     /// Returns the rate of syncs, in bytes a second.
@@ -235,8 +261,7 @@ impl Resource {
 
     /// Returns the two ends of the link: that of this node, and that of the peer.
     fn ends(&self) -> Result<[SocketAddr; 2]> {
-        let peer = self.order.peer.as_ref().and_then(|peer| peer.address.parse::<IpAddr>().ok());
-        let (Some(own), Some(peer)) = (self.address, peer) else {
+        let (Some(own), Some(peer)) = (self.address, self.order.peer_address()) else {
             return Err(StorageError::NoMirrorAddress);
         };
         let port = self.minor as u16;

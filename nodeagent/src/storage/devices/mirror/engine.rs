@@ -228,6 +228,7 @@ impl Engine for Mirrored {
         self.measure_copies();
         health.disk = self.stamp_disk()?;
         health.hazard = durability::hazard(&self.folder);
+        health.kernel_without_drbd = self.storages.mirrors.next_kernel.without_drbd();
 
         let Some(hazard) = &health.hazard else { return Ok(()) };
         if !storage.settings.refuses_hazards {

@@ -17,6 +17,7 @@ mod tasks;
 mod blocks;
 mod metadata;
 mod durability;
+mod next_kernel;
 mod orphans;
 mod stamps;
 
@@ -32,6 +33,7 @@ use decide::mirror::Stage;
 
 pub use self::engine::Mirrored;
 use self::local_copy::LocalCopy;
+pub use self::monitor::OwnAddress;
 use super::mounts::Key;
 use crate::storage::driver::Storages;
 use crate::storage::error::Result;
@@ -69,6 +71,7 @@ pub struct Mirrors {
     /// The folder in which the marks of disks are remembered. If it is `None`, disks are not checked.
     state_dir: Option<PathBuf>,
     stamps: stamps::Stamps,
+    next_kernel: next_kernel::NextKernel,
 }
 
 #[derive(Default)]

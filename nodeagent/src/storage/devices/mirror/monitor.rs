@@ -98,9 +98,9 @@ impl Mirrors {
     }
 }
 
-/// The address at which the copies of this node listen.
+/// The address at which other nodes reach the mirrors of this one.
 #[derive(Default)]
-struct OwnAddress {
+pub struct OwnAddress {
     ip: Option<IpAddr>,
     /// The addresses of the members at the last refresh. The route to them decides `ip`.
     members: Vec<String>,
@@ -108,7 +108,7 @@ struct OwnAddress {
 
 impl OwnAddress {
     /// Chooses the address again if the members have changed, or if peers can no longer reach the current address.
-    fn refresh(&mut self, host: &dyn Host) {
+    pub fn refresh(&mut self, host: &dyn Host) -> Option<IpAddr> {
         // The current address was chosen by the route to the old member addresses, which may have led through another
         // network.
         let members = host.members();
@@ -123,6 +123,7 @@ impl OwnAddress {
         if !is_usable {
             self.ip = host.address();
         }
+        self.ip
     }
 }
 

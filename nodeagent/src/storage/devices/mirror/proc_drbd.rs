@@ -41,11 +41,20 @@ pub fn differ(one: &str, other: &str) -> bool {
 
 /// Whether `state` shows that the device `minor` has no open request to its local disk.
 pub fn is_disk_unused(state: &str, minor: u32) -> bool {
+    // `lo` counts the open requests to the local disk.
+    has_counter(state, minor, "lo:0")
+}
+
+/// Whether `state` shows that the device `minor` flushes its disk between the epochs of its peer's writes.
+pub fn is_flushing(state: &str, minor: u32) -> bool {
+    has_counter(state, minor, "wo:f")
+}
+
+fn has_counter(state: &str, minor: u32, counter: &str) -> bool {
     let header = format!("{minor}: cs:");
     let mut lines_from_header = state.lines().skip_while(|line| !line.trim_start().starts_with(&header));
     let Some(counters) = lines_from_header.nth(1) else { return false };
-    // `lo` counts the open requests to the local disk.
-    counters.split_ascii_whitespace().any(|word| word == "lo:0")
+    counters.split_ascii_whitespace().any(|word| word == counter)
 }
 
 /// Returns the devices by their number, without their sizes.
@@ -127,8 +136,9 @@ fn parse_counters(words: &[&str], device: &mut Device) {
     }
 
     // After a failed flush, DRBD still reports the disk as up to date, but never flushes it again (`drbd_flush`). The
-    // only sign is that the write ordering `wo` is no longer `f`. The disk of such a secondary is treated as missing.
-    let has_stopped_flushing = field(words, "wo:").is_some_and(|ordering| ordering != "f");
+    // only sign is that the write ordering `wo` has fallen to `d`. The disk of such a secondary is treated as missing.
+    // `n` is the ordering of a copy that needs no flushes.
+    let has_stopped_flushing = field(words, "wo:") == Some("d");
     if has_stopped_flushing && !device.is_primary {
         device.disk = Disk::Missing;
     }
@@ -177,6 +187,14 @@ mod tests {
              17: cs:StandAlone ro:Primary/Unknown ds:UpToDate/DUnknown   s-----\n    ns:0 bm:0 lo:0 pe:0 ap:3\n\
              20000: cs:NetworkFailure ro:Primary/Unknown ds:UpToDate/DUnknown C s-----\n    ns:0 bm:0 lo:2 pe:0 ap:2\n";
         assert_eq!([7, 17, 20_000, 20_001].map(|minor| is_disk_unused(state, minor)), [false, true, false, false]);
+    }
+
+    #[test]
+    fn only_a_failed_flush_counts_as_a_failed_disk() {
+        let state =
+            |it| format!("1: cs:Connected ro:Secondary/Primary ds:UpToDate/UpToDate C r-----\n    ep:1 wo:{it}");
+        let found = ["f", "n", "d"].map(state).map(|state| (parse(&state)[&1].disk, is_flushing(&state, 1)));
+        assert_eq!(found, [(Disk::UpToDate, true), (Disk::UpToDate, false), (Disk::Missing, false)]);
     }
 
     #[test]

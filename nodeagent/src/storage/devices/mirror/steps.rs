@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::{CopyState, CopyStep, CopyTask, CopyTaskResult, Storage};
+use cluster::{CopyState, CopyStep, CopyTask, CopyTaskResult, Storage, tunnel_address};
 use decide::mirror::{Action, Device, Fault, Link, Stage, Turn};
 
 use super::drbd::Resource;
@@ -38,7 +38,7 @@ pub(super) struct Look<'a> {
     pub device: Option<&'a Device>,
     /// The device is mounted, or somebody waits to mount it.
     pub is_wanted: bool,
-    /// The address at which the copies of this node listen.
+    /// The address at which the unencrypted copies of this node listen.
     pub address: Option<IpAddr>,
 }
 
@@ -51,13 +51,15 @@ impl Look<'_> {
             Some(Ordered { storage, .. }) => copies_in(self.storages, &storage.name, template_folder(storage)),
             None => PathBuf::new(),
         };
+        let order = self.ordered.map(|ordered| ordered.order.clone()).unwrap_or_default();
+        let in_tunnel = tunnel_address(self.storages.cluster, self.storages.node).0;
         Resource {
             minor: self.port,
             volume,
             copies,
             directory: copy_directory(self.storages, self.port),
-            order: self.ordered.map(|ordered| ordered.order.clone()).unwrap_or_default(),
-            address: self.address,
+            address: if order.tunnel.is_some() { Some(in_tunnel) } else { self.address },
+            order,
         }
     }
 }
