@@ -13,6 +13,7 @@ pub mod claims;
 pub mod mirror;
 pub mod extents;
 pub mod gauges;
+pub mod trims;
 pub mod tunnel;
 pub mod holders;
 pub mod fence;

@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use rustix::fs::Advice;
-use rustix::ioctl::{Opcode, Setter, ioctl};
+use rustix::ioctl::{Opcode, Setter, Updater, ioctl};
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen,
 };
@@ -47,6 +47,8 @@ const RECOVER: u32 = 0x4;
 const FAULTY: u8 = 0x2;
 /// `EXT4_IOC_RESIZE_FS`, with the new number of blocks.
 const RESIZE: Opcode = 0x4008_6610;
+/// `FITRIM`, with the start and length of a range, and the least length of an extent.
+const TRIM: Opcode = 0xC018_5879;
 /// Time without writes after which an image counts as abandoned. When a container starts elsewhere its old processes are gone,
 /// but their kernel may still write. Twice the interval at which it commits its journal.
 const STILL: Duration = Duration::from_secs(2);
@@ -223,6 +225,18 @@ pub fn grow(tree: &OwnedFd, blocks: u64) -> io::Result<()> {
     let top = File::open(top_of(tree))?;
     // SAFETY: the kernel reads one number of 64 bits.
     Ok(unsafe { ioctl(&top, Setter::<RESIZE, _>::new(blocks)) }?)
+}
+
+/// Discards the free extents of at least `least_bytes` within `range` of the file system that has `top`. Returns their bytes.
+pub fn trim(top: &File, range: cluster::Extent, least_bytes: u64) -> io::Result<u64> {
+    let mut request = [range.start, range.end - range.start, least_bytes];
+    // SAFETY: the kernel reads and writes three numbers of 64 bits.
+    match unsafe { ioctl(top, Updater::<TRIM, _>::new(&mut request)) } {
+        Ok(()) => Ok(request[1]),
+        // The range lies behind the end of the file system.
+        Err(rustix::io::Errno::INVAL) => Ok(0),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Makes `kept` bytes of the mounted file system on `device`, which has `bytes`, unavailable even to root. With the

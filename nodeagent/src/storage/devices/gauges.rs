@@ -1,7 +1,7 @@
-//! Measures each mounted volume for [`decide::gauges`]: the room that its file system may take, and the requests that its
-//! device does not answer.
+//! Measures each mounted volume for [`decide::gauges`] and [`decide::trims`]: the room that its file system may take, the
+//! room that it should give back, and the requests that its device does not answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,7 +11,10 @@ use std::{fs, io};
 use cluster::{Moment, Span};
 use decide::gauges::{Allowance, Disks, Requests};
 
+use decide::trims::Trims;
+
 use super::size_of;
+use super::trim::{self, ThinFile};
 use crate::host::clock;
 use crate::storage::block::{ext4, loop_device};
 
@@ -30,6 +33,9 @@ pub struct Gauges(Mutex<BTreeMap<PathBuf, Gauge>>);
 struct Gauge {
     device: Option<PathBuf>,
     allowance: Allowance,
+    trims: Trims,
+    /// The unreadable blocks that have been discarded.
+    discarded_blocks: BTreeSet<u64>,
     sample: Option<(Moment, Requests)>,
     /// The last look that found a stall.
     stalled_at: Option<Instant>,
@@ -95,10 +101,11 @@ impl Gauges {
     /// Whether the mount's size and limit should be set now. It then counts as done.
     pub fn is_fit_due(&self, mount: &Path) -> bool {
         let mut all = self.all();
-        let Some(Gauge { sample: Some((now, requests)), fitted, .. }) = all.get_mut(mount) else { return true };
-        let is_due = fitted.is_none_or(|(then, before)| {
-            now.since(then) >= FIT_EVERY || requests.changed.abs_diff(before.changed) >= FIT_SECTORS
-        });
+        let Some(Gauge { sample: Some((now, requests)), fitted, trims, .. }) = all.get_mut(mount) else { return true };
+        let is_due = trims.pass().is_some()
+            || fitted.is_none_or(|(then, before)| {
+                now.since(then) >= FIT_EVERY || requests.changed.abs_diff(before.changed) >= FIT_SECTORS
+            });
         *fitted = if is_due { Some((*now, *requests)) } else { *fitted };
         is_due
     }
@@ -108,14 +115,53 @@ impl Gauges {
     }
 
     /// Returns the free bytes of the mounted file system that `disks` have no room for.
-    pub fn unbacked(&self, mount: &Path, image: &Path, disks: &Disks) -> io::Result<u64> {
+    /// `is_trimmed`: it is mounted without `discard`.
+    pub fn unbacked(&self, mount: &Path, image: &Path, disks: &Disks, is_trimmed: bool) -> io::Result<u64> {
         let room = rustix::fs::statvfs(mount.join("mount"))?;
         let (free, used) = (room.f_bfree * room.f_frsize, (room.f_blocks - room.f_bfree) * room.f_frsize);
-        let allowed = self.all().entry(mount.to_owned()).or_default().allowance.look(clock::now(), used, disks);
+        let allowed = self.with(mount, |gauge| {
+            if is_trimmed {
+                gauge.trims.look(clock::now(), used, disks);
+            }
+            // New files may lie elsewhere in the copy, so free blocks that are still allocated count as used.
+            gauge.allowance.look(clock::now(), used + gauge.trims.kept(), disks)
+        });
         // An image that cannot grow would fail its own file system, so that one refuses new blocks instead.
         let is_limited_inside = image.exists() && limit_image(image, allowed == 0)?;
         let margin = if is_limited_inside { disks.bytes_free / 4 * 3 } else { 0 };
         Ok(free.saturating_sub(allowed.max(margin)))
+    }
+
+    /// Makes a trim of the mount due at once if much has been freed.
+    pub fn hurry_trim(&self, mount: &Path) {
+        self.with(mount, |gauge| gauge.trims.hurry(clock::now()));
+    }
+
+    /// Gives free blocks of the mount back for about `limit`, as far as that is due. Blocks while the device does.
+    pub fn trim(&self, mount: &Path, copy: &ThinFile, limit: Duration) {
+        let top = mount.join("mount");
+        let mut discarded = self.with(mount, |gauge| std::mem::take(&mut gauge.discarded_blocks));
+        discarded.retain(|offset| copy.unreadable_blocks.contains(offset));
+        for &offset in &copy.unreadable_blocks {
+            if !discarded.contains(&offset) && trim::discard_if_free(&top, offset).unwrap_or(false) {
+                discarded.insert(offset);
+            }
+        }
+        self.with(mount, |gauge| gauge.discarded_blocks = discarded);
+
+        let Some(pass) = self.with(mount, |gauge| gauge.trims.pass()) else { return };
+        // It fails while a backup has a snapshot of the device, which takes no discards.
+        match trim::continue_pass(&top, &copy.path, pass, limit) {
+            Ok((position, bytes)) => self.with(mount, |gauge| gauge.trims.advance(clock::now(), position, bytes)),
+            Err(error) => {
+                tracing::debug!(mount = %mount.display(), %error, "a volume cannot be trimmed now");
+                self.with(mount, |gauge| gauge.trims.fail(clock::now()));
+            }
+        }
+    }
+
+    fn with<T>(&self, mount: &Path, work: impl FnOnce(&mut Gauge) -> T) -> T {
+        work(self.all().entry(mount.to_owned()).or_default())
     }
 }
 

@@ -9,6 +9,7 @@ pub mod mounts;
 pub mod rbd;
 pub mod layer;
 pub(super) mod gauges;
+pub mod trim;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -70,6 +71,11 @@ pub trait Engine: Send + Sync {
 
     /// Returns the disks that the volume can fill, if that would fail it.
     fn disks(&self, _volume: VolumeId) -> Option<decide::gauges::Disks> {
+        None
+    }
+
+    /// Returns the sparse file beneath the volume's device, if it has one.
+    fn thin_file(&self, _volume: VolumeId) -> Option<trim::ThinFile> {
         None
     }
 

@@ -32,14 +32,19 @@ use crate::storage::error::{Result, StorageError};
 use crate::storage::folder::layout::Layout;
 use crate::storage::stalls::LONG_STALL;
 
-/// A new volume is all zeros, so its tables need not be cleared. Removed files give their room back to the storage.
-const WRITING: &[&str] = &["errors=remount-ro", "noinit_itable", "discard"];
+/// A new volume is all zeros, so its tables need not be cleared.
+const WRITING: &[&str] = &["errors=remount-ro", "noinit_itable"];
 const READING: &[&str] = &["ro", "noload"];
 /// Time for which a user waits for the lock, for a mount of somebody else, or for more room.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Time for which a workload that has ended waits for loans, so that its successor finds the volume free.
 const LOANS_END_WITHIN: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(5);
+/// Time for which a trim holds the lock in each round, and before the end of a mount that only a job has used.
+const TRIM_STEP: Duration = Duration::from_millis(250);
+const LAST_TRIM: Duration = Duration::from_secs(5);
+/// A file in the folder of a mount: a container has used it, whose stop or move must not wait for a trim.
+const HAS_RUN: &str = "has-run";
 /// Beginning of the name of a user that is a loan, and extension of one that has left.
 const LOAN: &str = "loan-";
 const LEFT: &str = "left";
@@ -264,6 +269,10 @@ impl Mounts {
         let (_locked, engine) = (self.lock(&mount)?, storages.engine(storage)?);
         let join = || {
             make_folder(&mount.join("users"), 0o700)?;
+            let is_job = want.needs_room || want.user.starts_with(LOAN);
+            if !is_job {
+                fs::write(mount.join(HAS_RUN), "")?;
+            }
             fs::write(mount.join("users").join(want.user), want.bytes.to_string())
         };
         if let Some(mut note) = read_note(&mount) {
@@ -331,7 +340,8 @@ impl Mounts {
         }
         if bytes != 0 {
             let image = Layout::new(mount.join("mount")).disk(cluster::DiskId(note.volume.0));
-            let unbacked = engine.disks(note.volume).map_or(Ok(0), |disks| self.gauges.unbacked(mount, &image, &disks));
+            let unbacked_on = |disks| self.gauges.unbacked(mount, &image, &disks, note.opened.writes_through);
+            let unbacked = engine.disks(note.volume).map_or(Ok(0), unbacked_on);
             unbacked
                 .and_then(|least| ext4::keep_back(&device, note.bytes, note.bytes.saturating_sub(bytes), least))
                 .step("limit its file system")?;
@@ -430,6 +440,11 @@ impl Mounts {
         let Ok(_locked) = self.lock(mount) else { return Ok(()) };
         let (left, staying): (Vec<PathBuf>, Vec<PathBuf>) = users(mount).partition(|user| has_left(user));
         if staying.is_empty() {
+            // A job may have removed a snapshot, and the container may stay stopped for long.
+            if !mount.join(HAS_RUN).exists() && self.fit(storages, mount).is_ok() {
+                self.gauges.hurry_trim(mount);
+                self.trim(storages, mount, LAST_TRIM);
+            }
             return self.close(storages, mount);
         }
         if !left.is_empty() && is_mounted(mount) {
@@ -437,7 +452,19 @@ impl Mounts {
             let _ = File::open(mount.join("mount")).map(rustix::fs::syncfs);
         }
         left.iter().for_each(|user| drop(fs::remove_file(user)));
-        self.fit(storages, mount).map(drop)
+        self.fit(storages, mount)?;
+        self.trim(storages, mount, TRIM_STEP);
+        Ok(())
+    }
+
+    /// Gives free blocks back to the disks, if the volume is mounted without `discard`. Needs the lock.
+    fn trim(&self, storages: &Storages, mount: &Path, limit: Duration) {
+        let Some(note) = read_note(mount).filter(|note| note.opened.writes_through && is_mounted(mount)) else {
+            return;
+        };
+        if let Some(copy) = storages.engine(&note.storage).ok().and_then(|engine| engine.thin_file(note.volume)) {
+            self.gauges.trim(mount, &copy, limit);
+        }
     }
 
     /// Ends and fits what is due. Needed every second or so. Returns the users of the volumes that hang.
@@ -517,8 +544,13 @@ fn mount_device(mount: &Path, note: &mut Note, is_read_only: bool, progress: &Pr
         false => ext4::prepare(device, &superblock, Some(bytes), progress)?,
     };
     let mut options = if is_read_only { READING } else { WRITING }.to_vec();
-    // The layer takes flushes again when it gets a new table, for growth or a snapshot.
-    options.extend(note.opened.writes_through.then_some("nobarrier"));
+    if note.opened.writes_through {
+        // The layer takes flushes again when it gets a new table, for growth or a snapshot.
+        options.push("nobarrier");
+    } else if !is_read_only {
+        // Removed files give their room back. On a device that writes through, each would cost a flush.
+        options.push("discard");
+    }
     let tree = ext4::mount(device, &options, MountAttrFlags::empty())?;
     if note.storage.kind.is_mirror() {
         // A copy writes data through, but not the ranges that it is told to zero.

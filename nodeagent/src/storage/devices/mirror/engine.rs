@@ -19,6 +19,7 @@ use super::{Id, PROMOTED_WITHIN, Shared, attach, copies_in, copy_directory, copy
 use crate::host::error::Step as _;
 use crate::host::progress::Progress;
 use crate::storage::block::{fence, loop_device};
+use crate::storage::devices::trim::ThinFile;
 use crate::storage::devices::{Engine, Opened};
 use crate::storage::driver::{Health, Storages};
 use crate::storage::error::{Result, StorageError};
@@ -259,6 +260,13 @@ impl Engine for Mirrored {
             peer_spare,
             allocated,
         })
+    }
+
+    fn thin_file(&self, volume: VolumeId) -> Option<ThinFile> {
+        let shared = self.storages.mirrors.lock();
+        let order = shared.order_of(&self.id(volume))?;
+        let path = copy_files::data_of(&self.copies(), volume, order.own.as_ref()?.born);
+        Some(ThinFile { path, unreadable_blocks: order.unreadable_blocks.clone() })
     }
 
     fn check_folder(&self, storage: &Storage) -> Result<()> {
