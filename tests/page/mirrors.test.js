@@ -24,7 +24,7 @@ function mirror(name, behind) {
   const disk = name.split(' ')[1] ?? '';
   const copies = [{ node: 'node-1', ...CURRENT }, { node: 'node-2', ...(behind ? { current: false, usable: false, ...behind } : CURRENT) }];
   const alarm = behind ? `${name} has only one current copy, on node-1 (on node-2: ${behind.text})` : '';
-  const unverified = { usedBytes: '0', verifiedUnixMs: '0', verifying: '', damage: '' };
+  const unverified = { usedBytes: '0', verifiedUnixMs: '0', verifying: '', damage: '', encrypted: true };
   return { container: disk ? '' : name, disk, storage: 'mirrored', port: 20000, sizeBytes: '1073741824', copies, alarm, ...unverified };
 }
 

@@ -7,7 +7,10 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
-use tests::figures::{Figure, backups, containers, crowd, failover, heartbeats, moves, outage, page, services, writes};
+use tests::figures::{
+    Figure, backups, containers, crowd, failover, heartbeats, mirror_loads, moves, outage, page, services, volumes,
+    writes,
+};
 use tests::vm_lab::Storages;
 
 #[derive(Parser)]
@@ -37,13 +40,17 @@ enum What {
         #[arg(long)]
         nfs: bool,
     },
-    /// Measures failovers and synced writes between virtual machines, beside DRBD or RBD used by hand (needs root)
+    /// Measures failovers and synced writes between virtual machines, beside DRBD or RBD used by hand. For a mirror also
+    /// write loads and their flushes, on disks that take 5 ms for each (needs root)
     Volumes {
         #[arg(value_parser = ["mirror", "rbd"])]
         kind: String,
         /// Power cuts, each after a sample of writes
         #[arg(long, default_value = "5", value_parser = at_least_one)]
         times: usize,
+        /// Measure only the write loads of a mirror
+        #[arg(long)]
+        only_loads: bool,
         /// Containers that fail over at once in the end
         #[arg(long, default_value = "20", value_parser = at_least_one)]
         containers: usize,
@@ -200,11 +207,11 @@ fn measured(cli: &Cli, runtime: &tokio::runtime::Runtime) -> Result<Figure> {
     match &cli.what {
         What::Failover { cuts, profile, nfs: true } => failover::measure_on_nfs(*cuts, profile),
         What::Failover { cuts, profile, nfs: false } => failover::measure(&dir, *cuts, profile),
-        What::Volumes { kind, times, containers } => tests::figures::volumes::measure(
-            if kind == "rbd" { Storages::Rbd } else { Storages::Mirror },
-            *times,
-            *containers,
-        ),
+        What::Volumes { kind, times, containers, only_loads } => match (kind.as_str(), only_loads) {
+            ("rbd", _) => volumes::measure(Storages::Rbd, *times, *containers),
+            (_, true) => mirror_loads::measure(*times),
+            (_, false) => volumes::measure_mirror(*times, *containers),
+        },
         What::Idle { seconds } => tests::figures::idle::measure(&dir, *seconds),
         What::Moves { sizes, times } => moves::measure(&dir, sizes, *times),
         What::Backups { files, mib, times, stopped } => backups::measure(&dir, *files, *mib, *times, *stopped),

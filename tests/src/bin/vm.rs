@@ -155,7 +155,7 @@ fn carry_out(lab: &VmLab, line: &str) {
         "here" => {
             let mut bash = Command::new("bash");
             bash.args(["-c", &format!("PATH=${{0%/*}}:$PATH; {rest}")]).arg(lab.programs.path("quoratectl"));
-            bash.env("QUORATE_SERVERS", vm_lab::servers()).stdin(Stdio::null()).status().expect("bash starts");
+            bash.envs(lab.environment()).stdin(Stdio::null()).status().expect("bash starts");
         }
         "power-off" => machine().power_off(),
         "boot" => lab.boot(name),

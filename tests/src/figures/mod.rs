@@ -13,6 +13,7 @@ pub mod heartbeats;
 mod heartbeat_stream;
 pub mod idle;
 pub mod members;
+pub mod mirror_loads;
 pub mod moves;
 mod nodes;
 pub mod outage;

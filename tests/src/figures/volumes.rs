@@ -106,6 +106,17 @@ fn cut(lab: &VmLab, node: &str, writers: &[String]) -> Result<(Duration, Vec<Dur
     Ok(((UNIX_EPOCH + Duration::from_millis(fenced.context("the node was fenced")?)).duration_since(wall)?, times))
 }
 
+/// Measures the failovers of a mirror, and then its write loads.
+pub fn measure_mirror(times: usize, crowd: usize) -> Result<Figure> {
+    // Each lab needs a thread, whose network namespace it replaces.
+    let failovers = std::thread::spawn(move || measure(Storages::Mirror, times, crowd));
+    let mut figure = failovers.join().map_err(|_| anyhow::anyhow!("the lab has failed"))??;
+    let loads = super::mirror_loads::measure(times)?;
+    figure.text += &format!("\n{}", loads.text);
+    figure.json["loads"] = loads.json;
+    Ok(figure)
+}
+
 pub fn measure(storages: Storages, times: usize, crowd: usize) -> Result<Figure> {
     vm_lab::lacks().map_or(Ok(()), |reason| Err(anyhow::Error::msg(reason)))?;
     let lab = VmLab::up(&Options { storages, ..Options::default() });

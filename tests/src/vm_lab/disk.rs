@@ -1,5 +1,6 @@
 //! A disk with a volatile cache, which qemu reaches by NBD. It can lose the writes since its last flush, hang, fail one
-//! sector and change one block. Source: the specification of the NBD project, with the old handshake.
+//! sector and change one block. It counts its flushes, and can take time for each. Like most SATA disks it has no FUA.
+//! Source: the specification of the NBD project, with the old handshake.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read as _, Write as _};
@@ -7,11 +8,14 @@ use std::os::unix::fs::FileExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::time::Duration;
 
 use super::shell;
 use crate::sim::random::Chance;
 
 pub const BYTES: u64 = 1 << 30;
+/// In place of a file system: the disk has none.
+pub const RAW: &str = "raw";
 const BLOCK_BYTES: usize = 4096;
 const READ: u16 = 0;
 const WRITE: u16 = 1;
@@ -41,6 +45,10 @@ struct State {
     bad_byte: Option<u64>,
     /// The writes that the last power cut has dropped.
     dropped: usize,
+    /// The time that a flush takes if something was written since the last one, and the number of such flushes.
+    flush_time: Duration,
+    flushes: u64,
+    is_dirty: bool,
 }
 
 struct Cached {
@@ -69,7 +77,11 @@ impl FaultyDisk {
     /// Makes the disk at `path` with that file system, and serves it.
     pub fn new(path: &Path, file_system: &str) -> Arc<FaultyDisk> {
         let file = File::create_new(path).and_then(|file| file.set_len(BYTES).map(|()| file)).expect("a file");
-        shell(Path::new("/"), &format!(r#"mkfs.{file_system} -q "$1""#), &[path.as_os_str()]);
+        if file_system != RAW {
+            // ext4 would otherwise clear its tables during the first minutes of a test, and flush for that.
+            let options = if file_system == "ext4" { "-E lazy_itable_init=0" } else { "" };
+            shell(Path::new("/"), &format!(r#"mkfs.{file_system} -q {options} "$1""#), &[path.as_os_str()]);
+        }
         let socket = path.with_extension("sock");
         let listener = UnixListener::bind(&socket).expect("a socket");
         let disk = Arc::new(FaultyDisk { file, socket, state: Mutex::default(), changed: Condvar::new() });
@@ -129,12 +141,20 @@ impl FaultyDisk {
                 state.cached.extend((old != data).then_some(Cached { offset, old, new: data }));
                 state.has_seen_bitmap |= state.awaits_bitmap && state.cached.last().is_some_and(Cached::clears_bits);
                 state.bad_byte.take_if(|_| is_bad);
+                state.is_dirty = true;
             }
             FLUSH if state.holds_next_flush() => {
                 state.held_at = state.held_at.or(Some(state.cached.len()));
                 return Ok(None);
             }
-            FLUSH => state.cached.clear(),
+            FLUSH => {
+                if std::mem::take(&mut state.is_dirty) {
+                    #[expect(clippy::disallowed_methods, reason = "the time of a flush is what this disk simulates")]
+                    std::thread::sleep(state.flush_time);
+                    state.flushes += 1;
+                }
+                state.cached.clear();
+            }
             _ => return Err(io::ErrorKind::Unsupported.into()),
         }
         Ok(Some((0, Vec::new())))
@@ -154,6 +174,17 @@ impl FaultyDisk {
         kept.iter().for_each(|write| put(&write.new, write.offset));
         (state.dropped, state.bad_byte) = (cached.len() - kept.len(), bad_byte);
         self.changed.notify_all();
+    }
+
+    /// Makes each flush that has something to write take this long, until the power is cut. The disk does nothing else
+    /// meanwhile.
+    pub fn charge_for_flushes(&self, time: Duration) {
+        self.state().flush_time = time;
+    }
+
+    /// Returns the number of flushes that have written something since the power came on.
+    pub fn flushes(&self) -> u64 {
+        self.state().flushes
     }
 
     /// Lets no flush end until the power is cut, so that the cut meets a cache with writes in it.

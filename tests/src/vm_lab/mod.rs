@@ -3,6 +3,7 @@
 //! [`booted`] has whole servers instead, with systemd and the package.
 
 pub mod booted;
+pub mod capture;
 pub mod ceph;
 pub mod disk;
 pub mod failover;
@@ -18,6 +19,7 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -93,7 +95,12 @@ pub struct Options {
     /// Without NFS, the server's machine is the node [`THIRD`].
     pub has_third: bool,
     /// The first two nodes have a faulty disk with each of these file systems, and on it a mirror of that name.
+    /// [`disk::RAW`] gives a disk without either.
     pub faulty_disks: &'static [&'static str],
+    /// The mirrors begin unencrypted, as they always do with `released`.
+    pub has_plain_mirrors: bool,
+    /// The second node boots the kernel of Debian's backports.
+    pub has_backports_kernel: bool,
     /// Ceph keeps three copies on five OSDs, with its default times.
     pub has_five_osds: bool,
     /// The template `postgres` is on the storages, beside `records`.
@@ -125,6 +132,8 @@ pub struct VmLab {
     folder: Folder,
     /// Events up to this revision belong to earlier stories.
     story_began: AtomicU64,
+    /// The token of an admin, once the cluster is encrypted.
+    token: OnceLock<String>,
     _alone: File,
 }
 
@@ -159,12 +168,15 @@ impl VmLab {
         }
         // Making a root needs the network of this machine.
         let ceph_root = storages.rbd().map(|_| roots::ceph());
+        let second_root =
+            if options.has_backports_kernel { roots::machine_with_backports_kernel() } else { root.clone() };
         network::enter();
         let media = Media::new(root, folder.path(), &programs);
+        let second_media = Media { root: second_root, folder: folder.path().to_owned() };
         let server = Vm::new(&media, nfs::SERVER, 1024, Clock::Real, Some(&srv));
-        let nodes = [2, 3].map(|number| {
+        let nodes = [(2, &media), (3, &second_media)].map(|(number, media)| {
             Vm::new(
-                &media,
+                media,
                 number,
                 2048 + options.more_memory_mib,
                 Clock::Real,
@@ -176,9 +188,20 @@ impl VmLab {
         let members = MEMBERS.map(|host| start_member(&programs, folder.path(), host)).into();
         let (ceph, records) =
             (ceph_root.map(|root| Ceph::start(root, folder.path(), options.has_five_osds)), Records::listen());
-        let story_began = AtomicU64::default();
-        let lab =
-            VmLab { server, nodes, storages, ceph, records, programs, members, folder, story_began, _alone: alone };
+        let (story_began, token) = Default::default();
+        let lab = VmLab {
+            server,
+            nodes,
+            storages,
+            ceph,
+            records,
+            programs,
+            members,
+            folder,
+            story_began,
+            token,
+            _alone: alone,
+        };
         lab.form_cluster(options);
         lab
     }
@@ -214,7 +237,12 @@ impl VmLab {
             self.await_node(name);
         });
         let loops = nfs::VERSIONS.map(|version| format!("{} --loop {}", storage(version), nfs::mount_point(version)));
-        let places: Vec<String> = loops.into_iter().filter(|_| server.is_some()).chain(self.own_storages()).collect();
+        let can_encrypt = self.storages.mirror().is_some() && options.released.is_none();
+        if can_encrypt {
+            self.encrypt_cluster();
+        }
+        let own = self.own_storages(can_encrypt && !options.has_plain_mirrors);
+        let places: Vec<String> = loops.into_iter().filter(|_| server.is_some()).chain(own).collect();
         for error in places.iter().filter_map(|place| self.try_ctl(&format!("storage add {place} --size 128MiB")).err())
         {
             // Under emulation, a released agent takes longer for its first check of Ceph than it allows itself.
@@ -226,6 +254,19 @@ impl VmLab {
             self.ctl("template register postgres --path templates/postgres");
         }
         self.ctl("network add lan --subnet 10.9.1.0/24 --bridge br0 --pool 10.9.1.100-10.9.1.199");
+    }
+
+    fn encrypt_cluster(&self) {
+        self.ctl("cluster secure");
+        let account = self.json("account create lab --role admin");
+        self.token.get_or_init(|| account["token"].as_str().expect("a token").to_owned());
+        within(PATIENCE, "all connections are encrypted", || self.try_ctl("cluster secure --finish").ok());
+    }
+
+    /// Returns the variables with which `quoratectl` reaches the cluster.
+    pub fn environment(&self) -> Vec<(&'static str, String)> {
+        let token = self.token.get().map(|token| ("QUORATE_TOKEN", token.clone()));
+        [("QUORATE_SERVERS", MEMBERS.map(api).join(","))].into_iter().chain(token).collect()
     }
 
     /// Stops the containers of earlier stories, and forgets their events and the agents' logs.
@@ -338,7 +379,7 @@ impl VmLab {
 
     pub fn try_words(&self, words: &[&str]) -> Result<String, String> {
         let mut ctl = Command::new(self.programs.path("quoratectl"));
-        ctl.args(["--timeout", "20m"]).args(words).env("QUORATE_SERVERS", servers());
+        ctl.args(["--timeout", "20m"]).args(words).envs(self.environment());
         let output = ctl.stdin(Stdio::null()).output().expect("quoratectl starts");
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
         if output.status.success() {
@@ -425,11 +466,6 @@ impl Drop for VmLab {
             let _ = member.wait();
         }
     }
-}
-
-/// Returns the addresses of the members, as `--server` takes them.
-pub fn servers() -> String {
-    MEMBERS.map(api).join(",")
 }
 
 fn api(host: u8) -> String {

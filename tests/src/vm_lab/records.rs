@@ -34,12 +34,10 @@ pub fn make_template(folder: &Path, busybox: &Path) {
         cp "$1" bin/; ln -s busybox bin/sh; ln -s ../bin/busybox sbin/init
         cc -O1 -static -x c -o bin/records - <<<"$2"
         cc -O1 -static -x c -o bin/memory - <<<"$3"
+        cc -O1 -static -x c -o bin/loads - <<<"$4"
         echo '::once:/bin/records $(/bin/busybox hostname) /data' >etc/inittab"#;
-    shell(
-        folder,
-        script,
-        &[busybox.as_os_str(), include_str!("records.c").as_ref(), include_str!("memory.c").as_ref()],
-    );
+    let [records, memory, loads] = [include_str!("records.c"), include_str!("memory.c"), include_str!("loads.c")];
+    shell(folder, script, &[busybox.as_os_str(), records.as_ref(), memory.as_ref(), loads.as_ref()]);
 }
 
 impl Records {

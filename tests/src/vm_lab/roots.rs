@@ -13,6 +13,11 @@ pub fn machine_with_debian_12_kernel() -> PathBuf {
     kept("machine-12", Some(&machine()))
 }
 
+/// Like [`machine`], with the kernel of Debian 13's backports.
+pub fn machine_with_backports_kernel() -> PathBuf {
+    kept("machine-backports", Some(&machine()))
+}
+
 /// Returns the folder with the disk of a booted machine, and with a Debian for its containers.
 pub fn server() -> PathBuf {
     kept("server", Some(&machine()))

@@ -1,10 +1,12 @@
 //! The lab with a storage of kind mirror or rbd. Each node has a disk of its own at /srv, which can be made to fail.
 //! Its faulty disks are mounted below that.
 
+use std::time::Duration;
+
 use serde_json::Value;
 
 use super::ceph::{Ceph, POOL};
-use super::disk::FaultyDisk;
+use super::disk::{FaultyDisk, RAW};
 use super::vm::Vm;
 use super::{NODES, PATIENCE, VmLab, within};
 
@@ -13,20 +15,47 @@ pub const OWN: &str = "own";
 /// The name of the storage of kind rbd in a lab that also has a mirror.
 pub const CEPH: &str = "ceph";
 
+/// What a write load has cost.
+#[derive(Clone, Copy, Debug)]
+pub struct Cost {
+    pub time: Duration,
+    /// On the disk of each of [`NODES`].
+    pub flushes: [u64; 2],
+}
+
 impl VmLab {
     /// Returns the words of `storage add` for the mirror and for Ceph, as far as the lab has them.
-    pub(super) fn own_storages(&self) -> impl Iterator<Item = String> {
-        let mirror = self.mirror_storages().map(|name| format!("{name} --mirror /srv/{name} --replace-after 90s"));
+    pub(super) fn own_storages(&self, is_encrypted: bool) -> impl Iterator<Item = String> {
+        let options = format!("--replace-after 90s --encrypt {}", if is_encrypted { "on" } else { "off" });
+        let mirror = self.mirror_storages().map(move |name| format!("{name} --mirror /srv/{name} {options}"));
         mirror.chain(self.storages.rbd().map(|name| format!("{name} --rbd {POOL}")))
     }
 
     fn mirror_storages(&self) -> impl Iterator<Item = &'static str> {
-        self.storages.mirror().into_iter().chain(self.node(NODES[0]).faulty_disks.iter().map(|(name, _)| *name))
+        let on_faulty_disks = self.node(NODES[0]).faulty_disks.iter().map(|(name, _)| *name);
+        self.storages.mirror().into_iter().chain(on_faulty_disks.filter(|name| *name != RAW))
+    }
+
+    /// Runs `loads.c` with `kind` and `count` in a folder of the first node, which lies on the faulty disks `disk`.
+    pub fn run_load(&self, disk: &str, folder: &str, kind: &str, count: u32) -> Cost {
+        let flushes = || NODES.map(|node| self.disk(node, disk).flushes());
+        let before = flushes();
+        let seconds =
+            self.node(NODES[0]).run(&format!("/srv/{OWN}/templates/records/bin/loads {kind} {folder} {count}"));
+        let after = flushes();
+        let time = Duration::from_secs_f64(seconds.trim().parse().expect("it prints its seconds"));
+        Cost { time, flushes: [0, 1].map(|node| after[node] - before[node]) }
     }
 
     #[track_caller]
     pub fn disk(&self, node: &str, file_system: &str) -> &FaultyDisk {
         &self.node(node).faulty_disks.iter().find(|(name, _)| *name == file_system).expect("it has such a disk").1
+    }
+
+    /// Returns the address of a node inside the tunnel of encrypted mirrors.
+    pub fn tunnel_address(&self, node: &str) -> String {
+        let script = "ip -json address show quorate-mirror scope global | jq -r '.[0].addr_info[].local // empty'";
+        self.node(node).run(script).trim().to_owned()
     }
 
     /// Makes the file `ballast`, which leaves so much of a faulty disk free.
@@ -53,7 +82,7 @@ impl VmLab {
             dmsetup --noudevsync create srv --table \"0 $(blockdev --getsz /dev/vdc) linear /dev/vdc 0\"
             mount -t ext4 /dev/dm-0 /srv; mkdir -p /var/lib/quorate; ln -sfn /srv /var/lib/quorate/rbd",
         );
-        for ((name, _), letter) in node.faulty_disks.iter().zip('d'..) {
+        for ((name, _), letter) in node.faulty_disks.iter().zip('d'..).filter(|((name, _), _)| *name != RAW) {
             node.run(&format!(
                 "mkdir -p /srv/{name}; mount -t {name} /dev/vd{letter} /srv/{name}
                 [ -d /srv/{name}/templates ] || {{ cp -a /srv/{OWN}/templates /srv/{name}/; sync -f /srv/{name}; }}"

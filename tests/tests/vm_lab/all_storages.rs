@@ -24,6 +24,7 @@ fn no_storage_loses_a_record_in_a_power_cut_a_partition_an_outage_and_a_live_mig
             lab.run_writer(writer, &storage, "--preferred-owner node-1");
         }
         await_all_on(lab, "node-1");
+        assert_eq!(lab.container("on-mirror")["mirror"]["encrypted"], true);
         for (name, fault) in FAULTS {
             let began = Instant::now();
             fault(lab);

@@ -56,6 +56,11 @@ pub fn between(earlier: Instant, later: Instant) -> Duration {
     at(later).saturating_sub(at(earlier))
 }
 
+/// Returns the real time in which `time` passes on machines that are busy.
+pub fn when_busy(time: Duration) -> Duration {
+    time * CLOCK.slowdown as u32
+}
+
 /// Lets a fault last for seconds of the machines, or gives a harm that must not happen the time to do so.
 pub fn hold(seconds: u64) {
     let began = Instant::now();

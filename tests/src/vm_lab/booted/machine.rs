@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use super::clock::{PATIENCE, until};
+use crate::vm_lab::disk::FaultyDisk;
 use crate::vm_lab::shell;
 use crate::vm_lab::vm::{Media, Vm};
 
@@ -22,9 +23,15 @@ pub struct Machine {
 }
 
 impl Machine {
-    pub(super) fn new(media: &Media, number: u8) -> Machine {
+    pub(super) fn new(media: &Media, number: u8, faulty_disks: &[&'static str]) -> Machine {
         let disks = ["", "-spare"].map(|kind| media.folder.join(format!("vm{number}{kind}.disk")));
-        Machine { name: format!("m{number}"), vm: Vm::server(media, number, &disks), disk: disks[0].clone() }
+        let vm = Vm::server(media, number, &disks).with_faulty_disks(faulty_disks);
+        Machine { name: format!("m{number}"), vm, disk: disks[0].clone() }
+    }
+
+    /// Returns /dev/vdc, in a lab with faulty disks.
+    pub fn faulty_disk(&self) -> &FaultyDisk {
+        &self.vm.faulty_disks[0].1
     }
 
     /// Replaces its root disk by that of a new installation.

@@ -58,6 +58,11 @@ impl Booted {
     /// Boots `count` machines, once no other lab runs. The calling thread stays in the lab's network namespace. Only
     /// that thread may switch machines on, because they end with it.
     pub fn up(count: u8, installed: Installed<'_>) -> Booted {
+        Booted::with_faulty_disks(count, installed, &[])
+    }
+
+    /// Like [`Booted::up`]. Each machine also has a faulty disk with each of these file systems.
+    pub fn with_faulty_disks(count: u8, installed: Installed<'_>, file_systems: &[&'static str]) -> Booted {
         let (root, alone, folder, began) = (roots::server(), alone(), Folder::new("booted"), Instant::now());
         let today = lan::publish(&root, folder.path());
         let package = match installed {
@@ -71,7 +76,8 @@ impl Booted {
             r#"ssh-keygen -q -t ed25519 -N '' -C admin -f id_ed25519; echo "$1" >thread; echo "$2" >on; chmod +x on"#;
         shell(folder.path(), script, &[thread.as_ref(), include_str!("on.sh").as_ref()]);
         let (media, servers) = (Media { root, folder: folder.path().to_owned() }, lan::serve(folder.path()));
-        let (machines, records) = ((1..=count).map(|number| Machine::new(&media, number)).collect(), Records::listen());
+        let machines = (1..=count).map(|number| Machine::new(&media, number, file_systems)).collect();
+        let records = Records::listen();
         let lab = Booted { machines, records, package, media, began, _servers: servers, folder, _alone: alone };
         lab.note(&format!("consoles and logs are in {}", lab.folder().display()));
         lab.machines.iter().for_each(|machine| lab.reinstall(machine));
@@ -86,7 +92,9 @@ impl Booted {
             let only = if machine.name == "m3" && third == Third::Witness { "--only member" } else { "" };
             machine.run(&format!("quoratectl join {token} {only}"));
         }
-        self.ctl(&format!("storage add mirrored --mirror {MIRROR} --size 128MiB"));
+        let storage = self.ctl(&format!("storage add mirrored --mirror {MIRROR} --size 128MiB"));
+        let is_released = !self.ctl("storage add --help").contains("--encrypt");
+        assert!(is_released || storage.contains("its traffic is encrypted"), "{storage}");
         self.ctl("network add lan --bridge br0 --subnet 10.9.1.0/24 --gateway 10.9.1.254 --pool 10.9.1.100-10.9.1.199");
         self.ctl(&format!("template import records --plain-http --from {FILES}/records.tar"));
         self.note("the cluster is formed");

@@ -88,7 +88,7 @@ pub fn removed_package_leaves_nothing_in_the_kernel(lab: &Booted) {
     lab.await_well();
     WRITERS.iter().for_each(|name| await_live_outlook(lab, name));
     let (epochs, ours) = (starts(lab), kernel_state(machine));
-    for kind in ["drbd", "loop", "mount", "nft", "link", "cgroup", "process"] {
+    for kind in ["drbd", "loop", "mount", "nft", "link", "route", "cgroup", "process"] {
         assert_says(&ours, &format!("{kind}: "));
     }
     machine.run("apt remove quorate");
@@ -116,6 +116,7 @@ fn kernel_state(machine: &Machine) -> String {
         grep -E 'quorate|drbd|nsfs' /proc/1/mounts | grep -v ^/dev/vdb | as mount
         nft list tables | as nft
         ls /sys/class/net | grep -Evx 'lo|br0|{CARD}' | as link
+        {{ ip -6 rule; ip -6 route show table all; }} | grep -w 7443 | as route
         find /sys/fs/cgroup -type d -name '*quorate*' | as cgroup
         pgrep --list-full 'quorate|records|crun|criu|systemd-inhibit' | as process"#
     ))

@@ -3,6 +3,7 @@
 
 mod bridge;
 mod leaving;
+mod mirrors;
 mod readme;
 mod reinstalling;
 mod trouble;

@@ -25,6 +25,7 @@ fn readme_leads_to_a_debian_that_survives_a_power_cut() {
             .run("before=$(ip link); quoratectl node bridge --apply; [ \"$(ip link)\" = \"$before\" ]");
 
         lab.await_well();
+        assert_eq!(lab.container("first")["mirror"]["encrypted"], true);
         lab.await_template("debian-13", lab.peer_of("first"));
         let lost = lab.machine_of("first");
         lost.vm.power_off();

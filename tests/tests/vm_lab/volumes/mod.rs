@@ -2,8 +2,10 @@
 
 mod busy_backups;
 mod ceph_faults;
+mod costs;
 mod crowds;
 mod disk_faults;
+mod encryption;
 mod features;
 mod mirror_failures;
 mod power_cuts;
@@ -94,6 +96,43 @@ fn loses_nothing(lab: &VmLab) {
 #[ignore = "tests/group mirror-features"]
 fn mirror_loses_nothing_in_a_power_cut_a_partition_and_a_live_move() {
     with_own(Storages::Mirror, loses_nothing);
+}
+
+/// The container fails over in both directions, so each kernel is primary and secondary.
+#[test]
+#[ignore = "tests/group mirror-backports"]
+fn mirror_works_with_the_kernel_of_debians_backports() {
+    with_lab(&Options { storages: Storages::Mirror, has_backports_kernel: true, ..Options::default() }, |lab| {
+        let kernels = NODES.map(|node| lab.node(node).run("uname -r"));
+        println!("kernels: {kernels:?}");
+        assert_ne!(kernels[0], kernels[1]);
+        next_kernel_without_drbd_8_4_is_named(lab);
+        loses_nothing(lab);
+    });
+}
+
+fn next_kernel_without_drbd_8_4_is_named(lab: &VmLab) {
+    let warning = "Linux 99.1, the newest kernel on node-1, has no DRBD 8.4";
+    let await_warning = |is_wanted: bool| {
+        within(PATIENCE, warning, || {
+            (lab.ctl(&format!("storage show {OWN}")).contains(warning) == is_wanted).then_some(())
+        });
+    };
+    assert!(!lab.ctl(&format!("storage show {OWN}")).contains("newest kernel"));
+    let node = lab.node("node-1");
+    let install = |change: &str| {
+        node.run(&format!("sed '{change}' $(modinfo -n drbd) >/lib/modules/99.1/drbd.ko; depmod 99.1 2>&1"));
+    };
+    node.run("touch /boot/vmlinuz-99.1; mkdir /lib/modules/99.1; depmod 99.1 2>&1");
+    await_warning(true);
+    assert_says(&lab.try_ctl("validate").unwrap_or_else(|output| output), warning);
+    install("");
+    await_warning(false);
+    install("s/version=8\\.4\\./version=9.3./");
+    await_warning(true);
+    // A kernel that is removed leaves its folder behind.
+    node.run("rm /boot/vmlinuz-99.1 /lib/modules/99.1/modules.*");
+    await_warning(false);
 }
 
 #[test]

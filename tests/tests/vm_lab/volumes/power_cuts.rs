@@ -1,6 +1,7 @@
 //! Cuts the power while the disks have unflushed writes, on three file systems at once. Beside each volume lies one with a
 //! planted missing flush, which must lose data in the same cut. Otherwise the cut would prove nothing.
 
+use tests::processes::releases;
 use tests::vm_lab::at_once;
 
 use super::*;
@@ -21,6 +22,11 @@ fn run_planted(lab: &VmLab, story: &str, command: &str) -> [String; 3] {
     lab.await_whole();
     for name in FILE_SYSTEMS.into_iter().filter(|name| lab.node_of(name) != "node-1") {
         lab.ctl(&format!("container move {name} --to node-1 --restart"));
+    }
+    // The cuts must meet the settings that are in question: DRBD flushes only on Btrfs.
+    for (name, ordering) in FILE_SYSTEMS.into_iter().zip(["wo:n", "wo:n", "wo:f"]) {
+        let port = &lab.container(name)["mirror"]["port"];
+        assert_says(&lab.node("node-2").run(&format!("grep -A1 '^ *{port}:' /proc/drbd")), ordering);
     }
     planted
 }
@@ -137,4 +143,19 @@ fn synced_data_outlasts_disks_that_lose_their_cache() {
             target_of_a_sync_loses_its_cache
         ],
     );
+}
+
+/// The primary has the agent of 0.5.0, and the secondary leaves out DRBD's flushes.
+#[test]
+#[ignore = "tests/group mirror-power-cuts"]
+fn synced_data_outlasts_lost_caches_beside_an_agent_that_still_flushes() {
+    releases::last_up_to(16, "power cuts in a pair of two versions", |release| {
+        let released = Some(release.programs.clone());
+        let options =
+            Options { storages: Storages::Mirror, faulty_disks: &FILE_SYSTEMS, released, ..Options::relaxed() };
+        let upgrade_secondary = |lab: &VmLab| lab.upgrade("node-2");
+        let stories =
+            stories![upgrade_secondary, both_lose_their_caches, secondary_loses_its_cache, primary_loses_its_cache];
+        tell(&options, stories);
+    });
 }
