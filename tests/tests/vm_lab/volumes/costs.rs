@@ -38,6 +38,21 @@ fn synced_overwrite_costs_one_flush_on_each_disk(lab: &VmLab) {
     assert_eq!(lab.stop_and_compare("database"), Ok(()));
 }
 
+/// Writes into new space take longer than overwrites, so later writes complete first on the secondary.
+fn writes_that_overtake_each_other_break_no_link(lab: &VmLab) {
+    let data = run_idle(lab, "mixed");
+    let breaks_before = lab.events("mirror-degraded").len();
+    lab.node("node-1").run(&format!(
+        "cd {data}; loads=/srv/{OWN}/templates/records/bin/loads
+        for one in 1 2 3; do
+            mkdir $one; $loads sequential $one 4
+            $loads overwrite $one 500 & $loads append $one 100 & $loads files $one 500 &
+        done; wait"
+    ));
+    assert_eq!(lab.events("mirror-degraded").len(), breaks_before);
+    assert_eq!(lab.stop_and_compare("mixed"), Ok(()));
+}
+
 fn deleted_files_cost_few_flushes_and_their_space_comes_back(lab: &VmLab) {
     let data = run_idle(lab, "mail");
     lab.run_load(COSTLY, &data, "files", 4_000);
@@ -76,6 +91,7 @@ fn snapshot_of_a_stopped_container_gives_its_space_back(lab: &VmLab) {
 fn mirror_spares_its_disks() {
     let stories = stories![
         synced_overwrite_costs_one_flush_on_each_disk,
+        writes_that_overtake_each_other_break_no_link,
         deleted_files_cost_few_flushes_and_their_space_comes_back,
         snapshot_of_a_stopped_container_gives_its_space_back,
     ];

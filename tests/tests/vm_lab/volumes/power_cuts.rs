@@ -24,7 +24,7 @@ fn run_planted(lab: &VmLab, story: &str, command: &str) -> [String; 3] {
         lab.ctl(&format!("container move {name} --to node-1 --restart"));
     }
     // The cuts must meet the settings that are in question: DRBD flushes only on Btrfs.
-    for (name, ordering) in FILE_SYSTEMS.into_iter().zip(["wo:n", "wo:n", "wo:f"]) {
+    for (name, ordering) in FILE_SYSTEMS.into_iter().zip(["wo:d", "wo:d", "wo:f"]) {
         let port = &lab.container(name)["mirror"]["port"];
         assert_says(&lab.node("node-2").run(&format!("grep -A1 '^ *{port}:' /proc/drbd")), ordering);
     }

@@ -18,6 +18,7 @@ use rustix::io::Errno;
 use super::super::{find, load, run};
 use super::{copy_files, durability, metadata, proc_drbd};
 use crate::host::error::Step as _;
+use crate::host::files::missing_is_fine;
 use crate::storage::block::loop_device;
 use crate::storage::error::{Result, StorageError};
 
@@ -42,6 +43,14 @@ const HOLE_BYTES: u32 = 256 << 10;
 /// Name of the file in a copy's run directory that holds the two addresses of its link. drbdsetup identifies a link by
 /// these addresses.
 const ENDS: &str = "ends";
+/// Name of the file in a copy's run directory that says that the agent has turned DRBD's flushes off. `/proc/drbd` shows
+/// the same after a flush has failed.
+const FLUSHES_OFF: &str = "flushes-off";
+
+/// Whether the copy with that run directory relies on DRBD's flushes.
+pub fn needs_flushes(directory: &Path) -> bool {
+    !directory.join(FLUSHES_OFF).exists()
+}
 
 /// Checks that the programs are there, and loads the kernel module. Errs with what to install.
 pub fn check() -> Result<()> {
@@ -144,7 +153,7 @@ impl Resource {
 
     /// Reads the state of its device from the kernel.
     pub fn device(&self) -> io::Result<Option<Device>> {
-        let mut devices = proc_drbd::parse(&proc_drbd::read()?);
+        let mut devices = proc_drbd::parse(&proc_drbd::read()?, |_| needs_flushes(&self.directory));
         Ok(devices.remove(&self.minor))
     }
 
@@ -202,11 +211,16 @@ impl Resource {
     /// last change, which costs a secondary two more flushes of its disk for each synced write.
     fn stop_flushing(&self) -> Result<()> {
         // On Btrfs the file attribute `S` does not make a new hole durable.
-        let needs_flushes = !durability::writes_through(&self.data()) || durability::is_btrfs(&self.copies);
-        if needs_flushes || !proc_drbd::is_flushing(&proc_drbd::read()?, self.minor) {
+        if !durability::writes_through(&self.data()) || durability::is_btrfs(&self.copies) {
+            return Ok(missing_is_fine(fs::remove_file(self.directory.join(FLUSHES_OFF)))?);
+        }
+        if !proc_drbd::is_flushing(&proc_drbd::read()?, self.minor) {
             return Ok(());
         }
-        self.on_device("disk-options", "--disk-flushes=no --disk-drain=no")
+        fs::write(self.directory.join(FLUSHES_OFF), "")?;
+        // Keep `disk-drain`. Without it DRBD confirms barriers out of order, and its primary then breaks the link
+        // (`drbd_may_finish_epoch`).
+        self.on_device("disk-options", "--disk-flushes=no")
     }
 
     /// Returns the rate of syncs, in bytes a second.

@@ -141,7 +141,7 @@ fn look_at_copies(
     if orders.is_empty() && copies.is_empty() {
         return Vec::new();
     }
-    let mut devices = proc_drbd::parse(drbd_state);
+    let mut devices = proc_drbd::parse(drbd_state, |port| super::drbd::needs_flushes(&copy_directory(storages, port)));
     for (id, ordered) in orders.iter() {
         copies.entry(ordered.order.port).or_insert_with(|| LocalCopy::new(id.clone()));
     }

@@ -57,15 +57,15 @@ fn has_counter(state: &str, minor: u32, counter: &str) -> bool {
     counters.split_ascii_whitespace().any(|word| word == counter)
 }
 
-/// Returns the devices by their number, without their sizes.
-pub fn parse(text: &str) -> BTreeMap<u32, Device> {
+/// Returns the devices by their number, without their sizes. `needs_flushes` takes such a number.
+pub fn parse(text: &str, needs_flushes: impl Fn(u32) -> bool) -> BTreeMap<u32, Device> {
     let mut devices: Vec<(u32, Device)> = Vec::new();
     for line in text.lines() {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();
         // Progress and counters belong to the device of the last header.
-        if let Some((_, device)) = devices.last_mut() {
+        if let Some((minor, device)) = devices.last_mut() {
             parse_progress(line, device);
-            parse_counters(&words, device);
+            parse_counters(&words, device, || needs_flushes(*minor));
         }
         if let Some(numbered_device) = parse_header(&words) {
             devices.push(numbered_device);
@@ -128,7 +128,7 @@ fn parse_disk(disk: &str) -> Disk {
 }
 
 /// Reads the line with the counters. Other lines change nothing.
-fn parse_counters(words: &[&str], device: &mut Device) {
+fn parse_counters(words: &[&str], device: &mut Device, needs_flushes: impl Fn() -> bool) {
     if let Some(out_of_sync) = field(words, "oos:")
         && let Ok(kib) = out_of_sync.parse::<u64>()
     {
@@ -136,10 +136,9 @@ fn parse_counters(words: &[&str], device: &mut Device) {
     }
 
     // After a failed flush, DRBD still reports the disk as up to date, but never flushes it again (`drbd_flush`). The
-    // only sign is that the write ordering `wo` has fallen to `d`. The disk of such a secondary is treated as missing.
-    // `n` is the ordering of a copy that needs no flushes.
-    let has_stopped_flushing = field(words, "wo:") == Some("d");
-    if has_stopped_flushing && !device.is_primary {
+    // only sign is that the write ordering `wo` is no longer `f`. The disk of such a secondary is treated as missing.
+    let has_stopped_flushing = field(words, "wo:").is_some_and(|ordering| ordering != "f");
+    if has_stopped_flushing && !device.is_primary && needs_flushes() {
         device.disk = Disk::Missing;
     }
 }
@@ -178,7 +177,10 @@ mod tests {
     #[test]
     fn secondary_that_is_still_frozen_can_prepare_its_sync() {
         let state = |role| format!("1: cs:WFConnection ro:{role}/Unknown ds:UpToDate/DUnknown C s-----");
-        assert_eq!(["Secondary", "Primary"].map(|role| parse(&state(role))[&1].allows_tasks()), [true, false]);
+        assert_eq!(
+            ["Secondary", "Primary"].map(|role| parse(&state(role), |_| true)[&1].allows_tasks()),
+            [true, false]
+        );
     }
 
     #[test]
@@ -193,7 +195,10 @@ mod tests {
     fn only_a_failed_flush_counts_as_a_failed_disk() {
         let state =
             |it| format!("1: cs:Connected ro:Secondary/Primary ds:UpToDate/UpToDate C r-----\n    ep:1 wo:{it}");
-        let found = ["f", "n", "d"].map(state).map(|state| (parse(&state)[&1].disk, is_flushing(&state, 1)));
+        let look = |(state, needs_flushes): (String, bool)| {
+            (parse(&state, |_| needs_flushes)[&1].disk, is_flushing(&state, 1))
+        };
+        let found = [(state("f"), true), (state("d"), false), (state("d"), true)].map(look);
         assert_eq!(found, [(Disk::UpToDate, true), (Disk::UpToDate, false), (Disk::Missing, false)]);
     }
 
@@ -207,6 +212,7 @@ mod tests {
              20001: cs:WFConnection ro:Primary/Unknown ds:UpToDate/DUnknown C s---d-\n\
              20002: cs:StandAlone ro:Secondary/Unknown ds:Consistent/Outdated   r--u--\n\
              20003: cs:StandAlone ro:Secondary/Unknown ds:UpToDate/DUnknown C r-----\n    ns:0 ep:1 wo:d oos:0\n",
+            |_| true,
         );
         let plain = Device { peer_disk: Disk::Unknown, ..Device::default() };
         let target = Device {
