@@ -1,7 +1,7 @@
 //! Compares the peers of the tunnel for mirrors with the leader's orders, and returns the changes. A peer that is as
 //! ordered is left alone, because each change can cost its session.
 
-use std::net::SocketAddr;
+use core::net::SocketAddr;
 
 use cluster::{Address, TUNNEL_PORT, TunnelPeer};
 

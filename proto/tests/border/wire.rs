@@ -417,6 +417,7 @@ fn entries_and_snapshots_ask_for_no_higher_level_than_they_need() {
                 proto::level::TEMPLATE_REPLICATION
             }
             cluster::Command::Work(_) | cluster::Command::Group(_) => cluster::level::GROUPS,
+            _ if name.starts_with("mirror_encryption") => cluster::level::TUNNELS,
             cluster::Command::Service { .. } => proto::level::BALANCE,
             cluster::Command::Disk { .. } => cluster::level::DISKS,
             _ if (9..=14).any(|number| name == format!("mirror.{number}")) => cluster::level::DISK_FAULTS,

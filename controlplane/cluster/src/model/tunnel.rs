@@ -1,7 +1,7 @@
 //! The WireGuard tunnel that carries the traffic of encrypted mirrors. Each node has one interface for all its peers.
 //! See docs/internals/design/volumes.md.
 
-use std::net::Ipv6Addr;
+use core::net::Ipv6Addr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};

@@ -104,7 +104,7 @@ pub fn run(seed: u64, is_traced: bool) -> Outcome {
     // A stream of its own leaves the course of the other seeds as it is.
     let mut shutdowns = Some(Chance::new(seed, "shutdowns")).filter(|_| seed.is_multiple_of(3));
     let mut stalls = Some(Chance::new(seed, "stalls")).filter(|_| seed.is_multiple_of(5));
-    let mut switches = Some(Chance::new(seed, "encryption")).filter(|_| seed % 7 < 2);
+    let mut switches = Some(Chance::new(seed, "encryption")).filter(|_| matches!(seed % 7, 2 | 3));
     let broken = loop {
         if let Some(chance) = switches.as_mut().filter(|_| world.tick < FAULTS)
             && chance.one_in(150)

@@ -96,7 +96,8 @@ impl Booted {
         let is_released = !self.ctl("storage add --help").contains("--encrypt");
         assert!(is_released || storage.contains("its traffic is encrypted"), "{storage}");
         self.ctl("network add lan --bridge br0 --subnet 10.9.1.0/24 --gateway 10.9.1.254 --pool 10.9.1.100-10.9.1.199");
-        self.ctl(&format!("template import records --plain-http --from {FILES}/records.tar"));
+        let import = self.ctl(&format!("template import records --plain-http --from {FILES}/records.tar"));
+        assert!(is_released || !import.contains("not every node has the template"), "{import}");
         self.note("the cluster is formed");
     }
 

@@ -54,8 +54,12 @@ fn stall(lab: &VmLab, writer: &str, since: Instant) -> Duration {
     acks.windows(2).filter(|pair| pair[1].at > since).map(|pair| pair[1].at - pair[0].at).max().unwrap_or_default()
 }
 
-/// The short run: a power cut, a node that is cut off and returns, an outage of the network, a live migration, and an import.
 fn loses_nothing(lab: &VmLab) {
+    loses_nothing_with_a_move(lab, "--live");
+}
+
+/// The short run: a power cut, a node that is cut off and returns, an outage of the network, a move, and an import.
+fn loses_nothing_with_a_move(lab: &VmLab, how: &str) {
     assert_says(&lab.ctl(&format!("storage show {OWN}")), "late writes to images are refused");
     lab.run_writer("web", OWN, "");
     lab.await_whole();
@@ -82,7 +86,7 @@ fn loses_nothing(lab: &VmLab) {
     NODES.into_iter().for_each(|name| lab.await_node(name));
 
     let degraded = lab.events("mirror-degraded").len();
-    lab.ctl(&format!("container move web --to {node} --live"));
+    lab.ctl(&format!("container move web --to {node} {how}"));
     lab.records.more("web", 5);
     assert_eq!(lab.events("mirror-degraded").len(), degraded, "a planned move keeps both copies");
     assert_says(&lab.ctl("container logs web"), &format!("epoch {} writes", epoch + 1));
@@ -107,7 +111,8 @@ fn mirror_works_with_the_kernel_of_debians_backports() {
         println!("kernels: {kernels:?}");
         assert_ne!(kernels[0], kernels[1]);
         next_kernel_without_drbd_8_4_is_named(lab);
-        loses_nothing(lab);
+        // Debian's criu is too old for that kernel.
+        loses_nothing_with_a_move(lab, "--restart");
     });
 }
 

@@ -395,6 +395,6 @@ mod tests {
         // Compilers differ in where `stringify!` puts spaces.
         let frozen = FROZEN.iter().map(|(name, arguments, words)| (name, arguments.join(",").replace(' ', ""), words));
         let digest = crate::model::digest::of(&frozen.collect::<Vec<_>>());
-        assert_eq!((FROZEN.len(), digest as u64), (204, 4_193_334_187_558_843_442), "{hint}");
+        assert_eq!((FROZEN.len(), digest as u64), (207, 1_095_024_498_209_718_120), "{hint}");
     }
 }

@@ -58,7 +58,7 @@ fn queue_sync(story: &mut TestCluster, id: ContainerId) {
     work_off(story, id, false);
 }
 
-fn catch_up(story: &mut TestCluster, id: ContainerId) {
+pub(super) fn catch_up(story: &mut TestCluster, id: ContainerId) {
     queue_sync(story, id);
     start_due(story);
     work_off(story, id, false);

@@ -83,7 +83,7 @@ fn volumes_in_use_switch_one_at_a_time_and_never_open_in_plain_text_again() {
     assert!(order.peer.as_ref().is_some_and(|peer| peer.address.is_empty()), "an older agent could connect");
     assert_eq!(order.peer_address(), Some(crate::tunnel_address(story.state.persistent().cluster, peer).0));
     assert_eq!(order.tunnel.and_then(|it| it.endpoint), Some(address(&format!("10.0.0.{}", peer.0))));
-    sync(&mut story, web);
+    disk_faults::catch_up(&mut story, web);
     assert_eq!(volumes_due(&story), [db.into()]);
 }
 
