@@ -52,6 +52,8 @@ pub(super) async fn before<Q: Mutation + Clone>(
             Some(_) => moves_tunnel && has_encrypted_mirrors(),
         };
         if is_tried {
+            // The agents may have yet to connect to a new leader.
+            try_join_all(state.nodes().map(|node| tasks::meet(active, [&**node]))).await?;
             Trial::new(active, state, storage, networks)?.run().await?;
         }
     }
@@ -77,7 +79,8 @@ struct Answer {
 }
 
 impl<'a> Trial<'a> {
-    /// Errs if a node with copies is not up, because it could come back unable to connect.
+    /// Errs if a node with copies is away, because it could come back unable to connect. The way back from a broken link
+    /// of its own is tried without such nodes.
     fn new(
         active: &'a ActiveMember,
         state: &'a State,
@@ -85,14 +88,17 @@ impl<'a> Trial<'a> {
         networks: &'a [Subnet],
     ) -> Result<Trial<'a>, Problem> {
         let has_copies = |node: &Node| state.mirrors_on(node.id, &storage.name).next().is_some();
-        if let Some(node) = state.nodes().find(|node| node.up().is_none() && has_copies(node)) {
-            let text = format!("{} has copies of storage {}, and is not up", node.name, storage.name);
-            return Err(failed(text).hint("bring it back or remove it, and repeat the command"));
+        let is_present = |node: &Node| node.up().is_some() && active.sessions.has(node.id);
+        let goes_back = networks.is_empty() && !encryption::networks(state.storages()).is_empty();
+        if let Some(node) = state.nodes().find(|node| !goes_back && !is_present(node) && has_copies(node)) {
+            let text = format!("{} has copies of storage {}, and is away", node.name, storage.name);
+            return Err(
+                failed(text).hint("repeat the command when it is back or removed; `--network none` works without it")
+            );
         }
         let is_new = state.storage(&storage.name).is_none();
         let takes_part = |node: &&Node| is_new || has_copies(node) || volumes::offers(state, node, &storage.name);
-        let nodes: Vec<&Node> =
-            state.nodes().map(|it| &**it).filter(|it| it.up().is_some()).filter(takes_part).collect();
+        let nodes: Vec<&Node> = state.nodes().map(|it| &**it).filter(|it| is_present(it)).filter(takes_part).collect();
 
         let mut pairs = BTreeSet::new();
         for one in 0..nodes.len() {
@@ -114,7 +120,8 @@ impl<'a> Trial<'a> {
             let names = [one, other].map(|place| self.nodes[place].name.as_str());
             let tunnels = [one, other].map(|place| &answers[place].tunnel);
             if let Some(lack) = encryption::lack_of_route(names, tunnels, self.networks) {
-                return Err(failed(lack));
+                let hint = (!self.networks.is_empty()).then_some("give `--network` other subnets, or `none`");
+                return Err(hint.into_iter().fold(failed(lack), Problem::hint));
             }
         }
 

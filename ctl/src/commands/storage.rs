@@ -445,6 +445,10 @@ fn shown(storage: &v1::Storage) -> String {
         _ => String::new(),
     };
     let given = storage.settings.clone().unwrap_or_default();
+    let mut network = given.networks.as_ref().map(|it| it.subnets.join(", ")).unwrap_or_default();
+    if !network.is_empty() && !given.encrypt() {
+        network += " (not used without encryption)";
+    }
     let settings = match &storage.kind {
         Some(Kind::Mirror(it)) => {
             let verified = match given.verify_every_ms.unwrap_or(StorageSettings::VERIFY_EVERY.as_millis()) {
@@ -475,7 +479,7 @@ fn shown(storage: &v1::Storage) -> String {
         ("place", place.to_owned()),
         ("areas", size),
         ("settings", settings),
-        ("network", given.networks.as_ref().map(|it| it.subnets.join(", ")).unwrap_or_default()),
+        ("network", network),
         ("overcommit", if given.allow_overcommit == Some(false) { "refused".to_owned() } else { String::new() }),
         ("containers", storage.containers.to_string()),
         ("failover", failover),

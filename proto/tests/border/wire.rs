@@ -396,6 +396,7 @@ fn entries_and_snapshots_ask_for_no_higher_level_than_they_need() {
     let level_of = |entry: &cluster::Entry| wire::LogEntry::from(entry).feature_level;
     for (name, mut entry) in samples::entries() {
         let since = match entry.command {
+            _ if name.starts_with("mirror_encryption") => cluster::level::TUNNELS,
             _ if name.starts_with("mirror_disk") => cluster::level::WAYS_BACK,
             _ if name.starts_with("site_change") || (5..=8).any(|number| name == format!("network.{number}")) => {
                 cluster::level::SITE
@@ -417,7 +418,6 @@ fn entries_and_snapshots_ask_for_no_higher_level_than_they_need() {
                 proto::level::TEMPLATE_REPLICATION
             }
             cluster::Command::Work(_) | cluster::Command::Group(_) => cluster::level::GROUPS,
-            _ if name.starts_with("mirror_encryption") => cluster::level::TUNNELS,
             cluster::Command::Service { .. } => proto::level::BALANCE,
             cluster::Command::Disk { .. } => cluster::level::DISKS,
             _ if (9..=14).any(|number| name == format!("mirror.{number}")) => cluster::level::DISK_FAULTS,

@@ -3,7 +3,7 @@
 use super::{Rejected, Step, invalid, wrong_state};
 use crate::event::MirrorNews;
 use crate::model::ids::Name;
-use crate::model::mirror::Mirror;
+use crate::model::mirror::{CopyState, Mirror};
 use crate::model::storage::{StorageKind, StorageSettings};
 use crate::model::tunnel::TUNNEL_NETWORKS_MAX;
 use crate::query::volumes::encryption::{self, Switch};
@@ -58,6 +58,10 @@ impl Step<'_> {
             Some(Switch::ChangeAddresses) => {
                 mirror.is_encrypted = !mirror.is_encrypted;
                 mirror.is_switching = false;
+                // The copy that has stepped aside would seem to be on a node that leaves.
+                for copy in mirror.copies.iter_mut().filter(|copy| copy.state == CopyState::Leaving) {
+                    copy.state = CopyState::Unknown;
+                }
                 // A probe of the old address no longer counts.
                 mirror.version += 1;
                 let now = if mirror.is_encrypted { "is encrypted from now on" } else { "is no longer encrypted" };

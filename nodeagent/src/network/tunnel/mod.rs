@@ -14,7 +14,9 @@ use std::time::Duration;
 
 use cluster::agent::Watch;
 use cluster::query::volumes::encryption;
-use cluster::{Address, ClusterId, NodeId, Subnet, TUNNEL_INTERFACE, TUNNEL_PORT, TunnelPeer, TunnelReport};
+use cluster::{
+    Address, ClusterId, NodeId, Subnet, TUNNEL_INTERFACE, TUNNEL_PORT, TunnelPeer, TunnelReport, tunnel_subnet,
+};
 use proto::wire;
 
 use self::interface::Interface;
@@ -213,7 +215,7 @@ impl End {
         Ok(TunnelReport {
             key: key.into(),
             address: (self.own_address)().map(Address),
-            addresses: addresses_in(networks).step("list its addresses")?.into(),
+            addresses: addresses_in(networks, tunnel_subnet(self.cluster)).step("list its addresses")?.into(),
             fault: Arc::default(),
         })
     }
@@ -225,12 +227,14 @@ impl End {
     }
 }
 
-/// Returns one address of this node for each of `networks` in which it has any.
-fn addresses_in(networks: &[Subnet]) -> std::io::Result<Vec<Address>> {
+/// Returns one address of this node for each of `networks` in which it has any. The tunnel cannot carry itself, so those
+/// in `inside` do not count.
+fn addresses_in(networks: &[Subnet], inside: Subnet) -> std::io::Result<Vec<Address>> {
     if networks.is_empty() {
         return Ok(Vec::new());
     }
-    let own = Netlink::open()?.addresses()?;
+    let mut own = Netlink::open()?.addresses()?;
+    own.retain(|(_, ip)| !inside.contains(Address(*ip)));
     let first_in = |subnet: &Subnet| own.iter().map(|(_, ip)| Address(*ip)).find(|address| subnet.contains(*address));
     Ok(networks.iter().filter_map(first_in).collect())
 }

@@ -195,7 +195,11 @@ fn nothing_leaks_without_the_rules_or_the_interface(lab: &VmLab) {
 
 fn tunnel_moves_to_another_link(lab: &VmLab) {
     let before = breaks(lab);
-    assert_says(&set(lab, "--network 10.77.0.0/24").expect_err("no node has it"), "no addresses in a common subnet");
+    let inside = format!("{}::/32", lab.tunnel_address("node-1").split(':').take(2).collect::<Vec<_>>().join(":"));
+    for subnet in ["10.77.0.0/24", &inside] {
+        let refusal = set(lab, &format!("--network {subnet}")).expect_err("it cannot carry the tunnel");
+        assert_says(&refusal, "no addresses in a common subnet");
+    }
     block(lab, "node-1", "iifname br0 udp dport 7443");
     assert_says(&set(lab, "--network 10.9.1.0/24").expect_err("it is closed"), "UDP port 7443 of node-1 at 10.9.1.2");
     unblock(lab, "node-1");
@@ -213,8 +217,12 @@ fn tunnel_moves_to_another_link(lab: &VmLab) {
 
 /// Neither copy is proven after the power cut, so neither can close its pair.
 fn cold_start_behind_a_new_firewall_has_a_way_back(lab: &VmLab) {
+    set(lab, "--network 10.9.1.0/24").expect("it works");
     NODES.iter().for_each(|node| lab.node(node).power_off());
     lab.boot("node-2");
+    lab.await_node("node-2");
+    assert_says(&set(lab, "--network 10.9.2.0/24").expect_err("node-1 is off"), "is away");
+    set(lab, "--network none").expect("the way back needs not every node");
     block(lab, "node-2", "udp dport 7443");
     lab.boot("node-1");
     await_alarm(lab, "open UDP port 7443");

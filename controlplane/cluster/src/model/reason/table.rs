@@ -174,7 +174,7 @@ reasons! {
     CopyCurrentButDown => "was current when its node went down";
     CopyStaleAndDown => "stale, and its node is down";
     CopyLeaves => "its node leaves";
-    CopySwitches => "disconnects for a moment, to switch its encryption";
+    CopySwitches => "has stepped aside to switch its encryption, and needs the other copy to catch up";
     CopyFailed { fault: Text } => "failed: {fault}";
     CopyLostDisk { fault: Text } => "its disk is lost: {fault}";
     CopySyncs { percent: u32 } => "catching up, {percent} % done";
@@ -395,6 +395,6 @@ mod tests {
         // Compilers differ in where `stringify!` puts spaces.
         let frozen = FROZEN.iter().map(|(name, arguments, words)| (name, arguments.join(",").replace(' ', ""), words));
         let digest = crate::model::digest::of(&frozen.collect::<Vec<_>>());
-        assert_eq!((FROZEN.len(), digest as u64), (207, 1_095_024_498_209_718_120), "{hint}");
+        assert_eq!((FROZEN.len(), digest as u64), (207, 11_505_599_227_837_984_524), "{hint}");
     }
 }

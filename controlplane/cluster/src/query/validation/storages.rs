@@ -79,8 +79,17 @@ fn encryption(state: &State, storage: &Storage) -> Check {
     let mut up = state.nodes().filter(|node| volumes::offers(state, node, name));
     let inability =
         |node: &Arc<Node>| Some(format!("{}: {}", node.name, volumes::encryption::inability(state, node.id, storage)?));
+    let or_leave_link = if storage.networks().is_empty() {
+        String::new()
+    } else {
+        format!(", or run `quoratectl storage set {name} --network none`")
+    };
     match up.find_map(inability).or(lack) {
-        Some(lack) => check.bad(Verdict::Warn, lack, "correct that; mirrors never fall back to plain text"),
+        Some(lack) => check.bad(
+            Verdict::Warn,
+            lack,
+            format!("correct that{or_leave_link}; mirrors never fall back to plain text"),
+        ),
         None => check.good("its traffic is encrypted"),
     }
 }
