@@ -30,10 +30,13 @@ const PROBE_WITHIN: Duration = Duration::from_secs(2);
 /// Pause before each check that the loop devices are idle. A request that DRBD has passed on reaches its loop device
 /// within this time.
 const IDLE_CHECK_PAUSE: Duration = Duration::from_secs(1);
-/// DRBD's network options. DRBD sends a ping after a second without a packet. The link counts as broken if the ping is
-/// not answered within half a second.
-const NETWORK_OPTIONS: &str =
-    "--protocol=C --ping-int=1 --ping-timeout=5 --connect-int=1 --cram-hmac-alg=sha256 --verify-alg=crc32c";
+/// DRBD's network options. DRBD sends a ping after a second without a packet.
+const NETWORK_OPTIONS: &str = "--protocol=C --ping-int=1 --connect-int=1 --cram-hmac-alg=sha256 --verify-alg=crc32c";
+/// The link counts as broken if a ping is not answered within half a second.
+const PING_LIMIT: &str = "--ping-timeout=5";
+/// In the tunnel it is 1.5 s, because a ping waits in one queue with the data of all mirrors. Each new connection would
+/// wait that long too, unless it has a limit of its own.
+const PING_LIMIT_IN_TUNNEL: &str = "--ping-timeout=15 --socket-check-timeout=5";
 /// DRBD drops a peer that has not completed a write within 10 s (4 times 2.5 s). The buffers are enough for a sync at
 /// 700 MiB/s.
 const LINK_LIMITS: &str = "--timeout=25 --ko-count=4 --max-buffers=36864";
@@ -301,6 +304,8 @@ impl Resource {
         let mut arguments = vec!["connect", &name];
         arguments.extend(ends.split(' '));
         arguments.extend(NETWORK_OPTIONS.split_whitespace());
+        let ping_limit = if self.order.tunnel.is_some() { PING_LIMIT_IN_TUNNEL } else { PING_LIMIT };
+        arguments.extend(ping_limit.split(' '));
         arguments.extend(LINK_LIMITS.split(' '));
         arguments.push(&secret);
         if discards_own_data {
