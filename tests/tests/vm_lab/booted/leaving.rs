@@ -108,6 +108,7 @@ pub fn removed_package_leaves_nothing_in_the_kernel(lab: &Booted) {
 }
 
 /// Returns a line for each thing in the kernel that a machine without Quorate would not have.
+/// The kernel's shared workers keep the name of their last queue, such as the tunnel's, so they do not count.
 fn kernel_state(machine: &Machine) -> String {
     machine.run(&format!(
         r#"as() {{ sed "s/^/$1: /"; }}
@@ -118,6 +119,6 @@ fn kernel_state(machine: &Machine) -> String {
         ls /sys/class/net | grep -Evx 'lo|br0|{CARD}' | as link
         {{ ip -6 rule; ip -6 route show table all; }} | grep -w 7443 | as route
         find /sys/fs/cgroup -type d -name '*quorate*' | as cgroup
-        pgrep --list-full 'quorate|records|crun|criu|systemd-inhibit' | as process"#
+        pgrep --list-full 'quorate|records|crun|criu|systemd-inhibit' | grep -vF '[kworker/' | as process"#
     ))
 }
