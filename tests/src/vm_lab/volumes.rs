@@ -15,7 +15,7 @@ pub const OWN: &str = "own";
 /// The name of the storage of kind rbd in a lab that also has a mirror.
 pub const CEPH: &str = "ceph";
 
-/// What a write load has cost.
+/// The time and the flushes of a write load.
 #[derive(Clone, Copy, Debug)]
 pub struct Cost {
     pub time: Duration,

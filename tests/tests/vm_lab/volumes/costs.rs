@@ -1,4 +1,4 @@
-//! What writes and deletions cost the disks of a mirror. The tests count flushes, because unlike times those are the same
+//! Tests the cost of writes and deletions on a mirror. The tests count flushes, because unlike times those are the same
 //! under emulation.
 
 use tests::vm_lab::hold;
