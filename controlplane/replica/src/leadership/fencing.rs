@@ -174,11 +174,10 @@ impl Leadership {
             return;
         }
         let incarnation = duty.incarnation;
-        let receipt = Pending::Receipt(node, incarnation);
 
         if let Some(proof) = self.confirmed.get(&(node, incarnation)) {
             let command = Command::RecordFenced { node, incarnation, proof: proof.clone() };
-            draft.propose_once(&mut self.pending_keys, receipt, command);
+            draft.propose_once(&mut self.pending_keys, Pending::Confirmation(node, incarnation), command);
             return;
         }
 
@@ -201,7 +200,8 @@ impl Leadership {
         }
 
         let proof = Proof::LeaseOver { voters, waited: draft.now.since(duty.started_at) };
-        draft.propose_once(&mut self.pending_keys, receipt, Command::RecordFenced { node, incarnation, proof });
+        let command = Command::RecordFenced { node, incarnation, proof };
+        draft.propose_once(&mut self.pending_keys, Pending::Receipt(node, incarnation), command);
     }
 
     /// Records that a fence method succeeded for this incarnation, whose fencing is still open.

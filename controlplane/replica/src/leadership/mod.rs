@@ -128,6 +128,9 @@ struct Transfer {
 pub enum Pending {
     Fencing(NodeId, Incarnation),
     Receipt(NodeId, Incarnation),
+    /// The receipt from a fence method. It has a key of its own, because it must not be dropped for a weaker receipt
+    /// that is under way: only it releases `keep` containers.
+    Confirmation(NodeId, Incarnation),
     Barrier(NodeId),
     Brake,
     Handover(cluster::ContainerId),
@@ -301,7 +304,7 @@ impl Leadership {
             self.pending_keys.remove(&key);
             match key {
                 // The proof is forgotten even if the state refused it, because the state would refuse it again.
-                Pending::Receipt(node, incarnation) => {
+                Pending::Confirmation(node, incarnation) => {
                     self.confirmed.remove(&(node, incarnation));
                 }
                 Pending::Barrier(node) => {

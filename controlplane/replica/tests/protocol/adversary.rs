@@ -216,6 +216,26 @@ fn a_confirmed_fence_is_not_lost_with_a_dropped_proposal() {
     assert!(matches!(receipt.proof, Proof::Confirmed { .. }));
 }
 
+/// The guard's proof does not cover `keep` containers. The power switch answers while that proof is in the log.
+#[test]
+fn a_confirmed_fence_is_not_lost_behind_a_weaker_proof() {
+    let mut harness = Harness::new(&[1, 2, 3]);
+    let (node, incarnation) = harness.join("n1", 1);
+    harness.propose(Command::ReportNode { node, incarnation, report: Arc::default() });
+    harness.create_kept_container();
+    beat_for(&mut harness, node, incarnation, 3);
+    let cause = FenceCause::Operator { reason: "test".into() };
+    harness.propose(Command::BeginFencing { node, incarnation, cause });
+    let leader = harness.leader();
+    assert_eq!(harness.members[&leader].state().unwrap().claim_count(node), 1);
+    let message = ToLeader::Ended { incarnation, proof: Proof::Guard };
+    let (method, evidence) = (Arc::from("power"), Arc::from("off"));
+    let confirmed = Input::FenceConfirmed { node, incarnation, method, evidence };
+    harness.batch(leader, vec![Input::AgentMessage { link: Link(1), message }, confirmed]);
+    harness.run(Span::millis(1_000));
+    assert_eq!(harness.members[&leader].state().unwrap().claim_count(node), 0);
+}
+
 #[test]
 fn whoever_waits_for_a_member_that_halts_is_answered() {
     let mut harness = Harness::new(&[1, 2, 3]);

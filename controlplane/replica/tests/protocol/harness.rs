@@ -346,6 +346,20 @@ impl Harness {
         }
     }
 
+    /// Creates a container with the policy `keep`. The planner places it once a node sends heartbeats.
+    pub fn create_kept_container(&mut self) {
+        let name = |text: &str| Name::new(text).unwrap();
+        let template = name(&format!("t{}", self.next + 1));
+        self.fill(1);
+        let kind = StorageKind::Directory { path: "/srv/shared".into() };
+        self.propose(Command::RegisterStorage { name: name("shared"), kind });
+        let resources = Resources { cpu_millis: 500, memory_bytes: 1 << 30 };
+        let mut spec = ContainerSpec::new(name("log"), template, name("shared"), resources);
+        spec.on_quorum_loss = OnQuorumLoss::Keep;
+        let (spec, annotations) = (Arc::new(spec), Arc::default());
+        self.propose(Command::CreateContainer { spec, annotations, desired: Desired::Running }).outcome.unwrap();
+    }
+
     pub fn health(&mut self, node: NodeId) -> Health {
         let leader = self.leader();
         self.members[&leader].state().unwrap().node(node).unwrap().health.clone()
