@@ -9,6 +9,8 @@ export class Problem extends Error {
   constructor(said) {
     super(`${said.reason === 'invalid-field' ? `${said.field}: ` : ''}${said.detail}`);
     this.reason = said.reason ?? 'unreachable';
+    this.field = said.field ?? '';
+    this.detail = said.detail ?? '';
     this.hint = said.hint ?? '';
     this.status = said.status ?? 0;
   }

@@ -57,9 +57,10 @@ export async function create() {
     try {
       const amounts = { memory: size('Memory', memory), cpu: cpu || null, disk: size('Disk size', disk) };
       const wanted = { name, template, storage, ...amounts, networks: network ? [{ network }] : [], sshKeys: key ? [key] : [] };
-      const spec = await readContainer(JSON.stringify({ containers: [wanted] })).catch((problem) => {
-        // The user sees a form, and no lines of a manifest.
-        throw new Error(problem.message.replace(/(text: )?line \d+: containers\[0\]\.?/g, ''));
+      const spec = await readContainer(JSON.stringify({ containers: [wanted] }), true).catch((problem) => {
+        // The user sees the form of one container, and no manifest.
+        const field = problem.field?.match(/^containers\[0\]\.(.+)/)?.[1];
+        throw field ? new Error(`${field} ${problem.detail}`) : problem;
       });
       if (template.includes('/')) {
         for await (const step of stream('POST /v1/templates:fetch', { requestId: requestId(), alias: template, storage }, dialog.signal)) {

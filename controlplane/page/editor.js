@@ -10,9 +10,10 @@ import { Dialog } from './plan.js';
 /** @import { Child } from './dom.js' */
 /** @import { Route } from './main.js' */
 
-/** Returns the only container in the text of a manifest. @param {string} text */
-export async function readContainer(text) {
-  const { manifest } = await call('POST /v1/manifest:read', { text });
+/** Returns the only container in the text of a manifest.
+ * @param {string} text @param {boolean} errorsAtFields Whether an error names its field instead of its line. */
+export async function readContainer(text, errorsAtFields = false) {
+  const { manifest } = await call('POST /v1/manifest:read', { text, errorsAtFields });
   if (!manifest?.containers.length || Object.values(manifest).flat().length > 1) {
     throw new Error('The text must describe one container and nothing else. `quoratectl apply` accepts several objects.');
   }

@@ -44,9 +44,10 @@ async function drawPage(kind, route, cluster, cards) {
   const head = { state: kind.state(it, cluster), actions: kind.actions?.(it), tabs: kind.spec ? ['manifest'] : [] };
   if (kind.spec && route.tab === 'manifest') return objectPage(route, head, manifest(route, kind.spec(it)));
   const { events } = await call('GET /v1/events', { last: 1000, filter: { kinds: kind.events } });
+  const object = `${kind.one.replace(' ', '-')}/${name}`;
   const columns = Object.entries(kind.columns).map(([label, cell]) => /** @type {[string, Child]} */ ([label, cell(it)]));
   return objectPage(route, head, h('div.columns', {},
     h('div', {}, cards.map((draw) => draw(it)), kind.cards?.(it).map(([title, content]) => content && card(title, content)),
-      card('History', timeline(events.filter((event) => event.text.split(/[^\w-]+/).includes(name)).slice(-30)))),
+      card('History', timeline(events.filter((event) => event.objects.includes(object)).slice(-30)))),
     h('div', {}, card('Details', facts([...columns, ...kind.facts?.(it, cluster) ?? []])))));
 }

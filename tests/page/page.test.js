@@ -109,6 +109,14 @@ test('the manifest of an object would change nothing', async () => {
   }
 });
 
+test('the history of an object has its own events, and not those of a namesake', async () => {
+  await cluster.ctl('disk', 'add', 'web', '--storage', 'shared', '--size', '1GiB');
+  await go('disks/web');
+  await page.locator('.timeline').getByText(/^disk web/).first().waitFor();
+  assert.equal(await page.locator('.timeline').getByRole('link', { name: 'web' }).count(), 0);
+  await cluster.ctl('disk', 'remove', 'web');
+});
+
 test('a container is created by the form, changed in the editor, and put back to a snapshot', async () => {
   await go('containers');
   await button('New container').click();
@@ -121,6 +129,9 @@ test('a container is created by the form, changed in the editor, and put back to
   }
   await page.getByLabel('Disk size').fill('2GiB');
   await page.getByLabel('Memory').fill('64MiB');
+  await page.getByLabel('CPU cores').fill('many');
+  await button('Create the container').click();
+  await inDialog(/^cpu /i);
   await page.getByLabel('CPU cores').fill('0.1');
   await button('Create the container').click();
   await heading('new');

@@ -38,12 +38,12 @@ pub struct Manifests(pub Gateway);
 #[tonic::async_trait]
 impl ManifestService for Manifests {
     async fn read(&self, call: Request<v1::ReadManifestRequest>) -> Result<Response<v1::ReadManifestReply>, Status> {
-        let text = call.into_inner().text;
+        let request = call.into_inner();
         // The turn lasts as long as the reading, also if the caller gives up.
         let turn = READING.lock().await;
         let manifest = tokio::task::spawn_blocking(move || {
             let _turn = turn;
-            read(&text)
+            read(&request)
         })
         .await
         .map_err(|_| Status::internal("the manifest could not be read"))?;
@@ -100,7 +100,8 @@ impl ManifestService for Manifests {
     }
 }
 
-fn read(text: &str) -> Result<v1::Manifest, Problem> {
+fn read(request: &v1::ReadManifestRequest) -> Result<v1::Manifest, Problem> {
+    let text = &request.text;
     let wrong = |problem: String| Problem::invalid("text", problem);
     if text.len() > TEXT_MAX {
         return Err(wrong("is longer than 256 KiB; use `quoratectl apply`".to_owned()));
@@ -112,6 +113,7 @@ fn read(text: &str) -> Result<v1::Manifest, Problem> {
     let mut faults = Vec::new();
     let value = proto::manifest::read::read(&proto::rest::message(MANIFEST), document, "", &mut faults);
     match faults.first() {
+        Some(fault) if request.errors_at_fields => Err(Problem::invalid(fault.path.as_str(), fault.problem.as_str())),
         Some(fault) => Err(wrong(format!("line {}: {} {}", fault.line, fault.path, fault.problem))),
         None => proto::rest::from_value(MANIFEST, &value).map_err(|error| wrong(error.to_string())),
     }
@@ -531,11 +533,27 @@ fn changed(before: &v1::ContainerSpec, after: &v1::Container) -> Vec<v1::FieldCh
 
 #[cfg(test)]
 mod tests {
+    use super::{Problem, v1};
+
+    fn read(text: &str, errors_at_fields: bool) -> Result<v1::Manifest, Problem> {
+        super::read(&v1::ReadManifestRequest { text: text.into(), errors_at_fields })
+    }
+
+    #[test]
+    fn form_learns_the_field_of_a_wrong_value_and_an_editor_its_line() {
+        let text = r#"{"containers": [{"name": "web", "cpu": "many"}]}"#;
+        let for_form = read(text, true).expect_err("no number");
+        let for_editor = read(text, false).expect_err("no number");
+        assert_eq!(for_form.field.as_deref(), Some("containers[0].cpu"));
+        assert_eq!(for_editor.field.as_deref(), Some("text"));
+        assert_eq!(*for_editor.message, format!("line 1: containers[0].cpu {}", for_form.message));
+    }
+
     #[test]
     fn text_whose_aliases_stand_for_much_is_refused() {
         let first = format!("containers:\n- {{name: a, annotations: &a {{note: {}}}}}\n", "x".repeat(60_000));
         let text = |copies| first.clone() + &"- {name: b, annotations: *a}\n".repeat(copies);
-        assert!(super::read(&text(10)).is_ok());
-        assert!(super::read(&text(999)).is_err_and(|problem| problem.message.contains("more than 8 MiB")));
+        assert!(read(&text(10), false).is_ok());
+        assert!(read(&text(999), false).is_err_and(|problem| problem.message.contains("more than 8 MiB")));
     }
 }

@@ -107,7 +107,8 @@ impl Step<'_> {
         let called = self.state.subject_name(*subject);
         let text = format!("backup {:.8} of {called} is no longer on {target}; {rest}", recorded.id).into();
         let container = if let Subject::Container(id) = subject { Some(*id) } else { None };
-        self.events.push(Event::Backup(BackupEvent { what: BackupNews::Missing, text, container, node: None }));
+        let target = Some(target.clone());
+        self.events.push(Event::Backup(BackupEvent { what: BackupNews::Missing, text, container, node: None, target }));
     }
 
     /// Notes that the saved manifests lack what this step has changed.

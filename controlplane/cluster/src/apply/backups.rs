@@ -143,7 +143,7 @@ impl Step<'_> {
             self.change_maintenance(name, |maintenance| maintenance.fault = StoredReason::default());
         }
         let text = format!("backup target {name} {}", if old.is_some() { "changed" } else { "added" });
-        self.tell_of_target(BackupNews::TargetChanged, text);
+        self.tell_of_target(name, BackupNews::TargetChanged, text);
         Ok(())
     }
 
@@ -165,6 +165,7 @@ impl Step<'_> {
         }
         self.state.drop_target(name);
         self.tell_of_target(
+            name,
             BackupNews::TargetRemoved,
             format!("backup target {name} removed; its backups are left where they are"),
         );
@@ -512,10 +513,12 @@ impl Step<'_> {
 
     pub(super) fn tell_of_run(&mut self, run: &Run, what: BackupNews, text: &str) {
         let (text, node) = (format!("{} {text}", run.text).into(), run.attempt.map(|attempt| attempt.node));
-        self.events.push(Event::Backup(BackupEvent { what, text, container: run.work.container(), node }));
+        let (container, target) = (run.work.container(), run.work.target().cloned());
+        self.events.push(Event::Backup(BackupEvent { what, text, container, node, target }));
     }
 
-    pub(super) fn tell_of_target(&mut self, what: BackupNews, text: String) {
-        self.events.push(Event::Backup(BackupEvent { what, text: text.into(), container: None, node: None }));
+    pub(super) fn tell_of_target(&mut self, target: &Name, what: BackupNews, text: String) {
+        let target = Some(target.clone());
+        self.events.push(Event::Backup(BackupEvent { what, text: text.into(), container: None, node: None, target }));
     }
 }

@@ -36,7 +36,7 @@ impl Step<'_> {
             }
         };
         self.state.put_target(target);
-        self.tell_of_target(BackupNews::TargetChanged, format!("backup {backup:.8} on {name} {done}"));
+        self.tell_of_target(name, BackupNews::TargetChanged, format!("backup {backup:.8} on {name} {done}"));
         Ok(())
     }
 

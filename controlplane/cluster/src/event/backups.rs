@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::model::digest::StableHash;
-use crate::model::ids::{ContainerId, NodeId};
+use crate::model::ids::{ContainerId, Name, NodeId};
 use crate::model::names::{Names, Tell};
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
@@ -15,6 +15,9 @@ pub struct BackupEvent {
     pub text: Arc<str>,
     pub container: Option<ContainerId>,
     pub node: Option<NodeId>,
+    #[added(1)]
+    #[serde(default)]
+    pub target: Option<Name>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]

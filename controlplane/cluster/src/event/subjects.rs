@@ -1,7 +1,10 @@
-//! The kind of each event, and the node and container that it is about.
+//! The kind of each event, and the node, container and other objects that it is about.
 
-use super::{Event, PlannedEvent, RepairEvent, RepairNews};
+use std::fmt::Display;
+
+use super::{Event, ExternalsEvent, PlannedEvent, RepairEvent, RepairNews, SiteEvent};
 use crate::model::ids::{ContainerId, NodeId};
+use crate::model::names::Names;
 use crate::model::reason::Reason;
 
 impl Event {
@@ -148,6 +151,56 @@ impl Event {
             NetworkBack { .. } => "network-back",
             TemplateBrought { .. } => "template-brought",
             TemplateNotBrought { .. } => "template-not-brought",
+        }
+    }
+
+    /// Returns the objects that the event is about, other than nodes and containers, as `KIND/NAME`.
+    pub fn objects(&self, names: &impl Names) -> Vec<String> {
+        use Event::*;
+        let object = |kind: &str, name: &dyn Display| format!("{kind}/{name}");
+        match self {
+            MemberAdded { name, .. }
+            | MemberRemoved { name, .. }
+            | PathLost { member: name, .. }
+            | PathBack { member: name, .. }
+            | Site(SiteEvent::MemberReaddressed { name, .. }) => vec![object("member", name)],
+            MembershipChanged { voters, outgoing, learners } => {
+                let leaving = outgoing.iter().filter(|id| !voters.contains(id));
+                let members = voters.iter().chain(leaving).chain(learners.iter());
+                members.map(|id| object("member", &names.member_name(*id))).collect()
+            }
+            StorageRegistered { name }
+            | StorageChanged { name }
+            | StorageRemoved { name }
+            | StorageLost { storage: name, .. }
+            | StorageBack { storage: name, .. }
+            | StorageMarked { storage: name, .. } => vec![object("storage", name)],
+            NetworkRegistered { name }
+            | NetworkRemoved { name }
+            | NetworkLost { network: name, .. }
+            | NetworkBack { network: name, .. }
+            | Site(SiteEvent::NetworkChanged { network: name } | SiteEvent::RestartNeeded { network: name, .. })
+            | Externals(
+                ExternalsEvent::Leased { network: name, .. }
+                | ExternalsEvent::NameServiceSet { network: name }
+                | ExternalsEvent::DefaultNetworkSet { name: Some(name) },
+            ) => vec![object("network", name)],
+            TemplateRegistered { name, .. } | TemplateRemoved { name } => vec![object("template", name)],
+            TemplateBrought { template, storage, .. } | TemplateNotBrought { template, storage, .. } => {
+                vec![object("template", template), object("storage", storage)]
+            }
+            Externals(ExternalsEvent::FolderRegistered { name } | ExternalsEvent::FolderRemoved { name }) => {
+                vec![object("folder", name)]
+            }
+            Planned(
+                PlannedEvent::GroupChanged { group, .. }
+                | PlannedEvent::GroupRemoved { group }
+                | PlannedEvent::GroupPlaced { group, .. },
+            ) => vec![object("group", group)],
+            Service { service, .. } => vec![object("service", service)],
+            Disk { disk, .. } => vec![object("disk", disk)],
+            Backup(event) => event.target.iter().map(|target| object("backup-target", target)).collect(),
+            _ => Vec::new(),
         }
     }
 

@@ -35,6 +35,7 @@ pub fn event(state: &State, revision: Revision, ordinal: u32, at: WallTime, even
         reason: event.reason().map(ToString::to_string).unwrap_or_default(),
         work: if let Event::JobBegun { job, .. } = event { job.told(state).to_string() } else { String::new() },
         container_id: event.container().map(|id| id.to_string()).unwrap_or_default(),
+        objects: event.objects(state),
     }
 }
 
