@@ -48,7 +48,7 @@ function rewrite(path, reply) {
   for (const storage of path.startsWith('/v1/storages') ? reply.storages ?? [reply.storage] : []) storage.nodesLost = 0;
   if (path === '/v1/events') {
     reply.events = ['degraded', 'copy-failed', 'loss-accepted', 'copy-added', 'whole'].map((kind, ordinal) =>
-      ({ kind: `mirror-${kind}`, text: `the copy of db on node-2: ${kind}`, container: 'db', node: 'node-2', revision: '1', ordinal, timeUnixMs: '1' }));
+      ({ objects: [], kind: `mirror-${kind}`, text: `the copy of db on node-2: ${kind}`, container: 'db', node: 'node-2', revision: '1', ordinal, timeUnixMs: '1' }));
   }
   return reply;
 }
