@@ -238,15 +238,10 @@ impl Replica {
                 }
             }
             Input::FenceConfirmed { node, incarnation, method, evidence } => {
-                let open = self.state().and_then(|state| state.node(node)).is_some_and(|node| {
-                    matches!(node.health, cluster::Health::Fencing { incarnation: current, .. } if current == incarnation)
-                });
                 let proof = cluster::Proof::Confirmed { method, evidence };
-                if open && self.leading {
+                if self.leading {
                     self.leadership.confirmed(node, incarnation, proof);
                     self.duty(Leadership::tick);
-                } else {
-                    self.duty(|leadership, draft| leadership.confirmed_late(node, incarnation, proof, draft));
                 }
             }
         }

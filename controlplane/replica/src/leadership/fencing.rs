@@ -138,9 +138,13 @@ impl Leadership {
     pub(super) fn finish_fencing(&mut self, draft: &mut Draft<'_>) {
         let open = open_fencings(draft);
 
-        // A duty or a confirmation proves nothing about a later incarnation of its node, so it ends with its fencing.
+        // A duty proves nothing about a later incarnation of its node, so it ends with its fencing.
         self.duties.retain(|node, duty| is_among(&open, *node, duty.incarnation));
-        self.confirmed.retain(|(node, incarnation), _| is_among(&open, *node, *incarnation));
+        // A weaker proof can end the fencing first. `keep` containers then still wait for the confirmation.
+        self.confirmed.retain(|&(node, incarnation), _| {
+            is_among(&open, node, incarnation) || awaits_receipt(draft.state, node, incarnation)
+        });
+        self.propose_confirmations(draft);
 
         for fencing in open {
             if !self.duties.contains_key(&fencing.node) {
@@ -165,7 +169,19 @@ impl Leadership {
         }
     }
 
-    /// Proposes `RecordFenced` once a fence method has succeeded or every lease of the node is over.
+    /// Proposes `RecordFenced` for each fence method that has succeeded.
+    fn propose_confirmations(&mut self, draft: &mut Draft<'_>) {
+        // As for every proof, a change of members is applied first *(a1)*.
+        if draft.tail.has_unapplied_change() {
+            return;
+        }
+        for (&(node, incarnation), proof) in &self.confirmed {
+            let command = Command::RecordFenced { node, incarnation, proof: proof.clone() };
+            draft.propose_once(&mut self.pending_keys, Pending::Confirmation(node, incarnation), command);
+        }
+    }
+
+    /// Proposes `RecordFenced` once every lease of the node is over, unless a fence method has succeeded.
     fn seek_proof(&mut self, draft: &mut Draft<'_>, node: NodeId) {
         let Some(duty) = self.duties.get_mut(&node) else { return };
         // Around a change of members two majorities may not overlap, so no proof is proposed until the change is
@@ -175,9 +191,7 @@ impl Leadership {
         }
         let incarnation = duty.incarnation;
 
-        if let Some(proof) = self.confirmed.get(&(node, incarnation)) {
-            let command = Command::RecordFenced { node, incarnation, proof: proof.clone() };
-            draft.propose_once(&mut self.pending_keys, Pending::Confirmation(node, incarnation), command);
+        if self.confirmed.contains_key(&(node, incarnation)) {
             return;
         }
 
@@ -204,17 +218,9 @@ impl Leadership {
         draft.propose_once(&mut self.pending_keys, Pending::Receipt(node, incarnation), command);
     }
 
-    /// Records that a fence method succeeded for this incarnation, whose fencing is still open.
+    /// Records that a fence method succeeded for this incarnation. The next tick proposes the proof, if it is needed.
     pub fn confirmed(&mut self, node: NodeId, incarnation: Incarnation, proof: Proof) {
         self.confirmed.insert((node, incarnation), proof);
-    }
-
-    /// Handles a fence method that succeeded after the node was already fenced by the end of its lease. Proposes the
-    /// proof if `keep` containers, which run on without a lease, still wait for it.
-    pub fn confirmed_late(&mut self, node: NodeId, incarnation: Incarnation, proof: Proof, draft: &mut Draft<'_>) {
-        if self.settled && awaits_receipt(draft.state, node, incarnation) {
-            draft.propose(Command::RecordFenced { node, incarnation, proof });
-        }
     }
 
     /// Records a voter's answer: the time for which the last lease that it may have helped to grant can still be valid.

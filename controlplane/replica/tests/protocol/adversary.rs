@@ -216,9 +216,8 @@ fn a_confirmed_fence_is_not_lost_with_a_dropped_proposal() {
     assert!(matches!(receipt.proof, Proof::Confirmed { .. }));
 }
 
-/// The guard's proof does not cover `keep` containers. The power switch answers while that proof is in the log.
-#[test]
-fn a_confirmed_fence_is_not_lost_behind_a_weaker_proof() {
+/// Returns a cluster with an open fencing of a node that runs a `keep` container. Only a fence method frees that.
+fn fencing_of_kept_container() -> (Harness, NodeId, Incarnation) {
     let mut harness = Harness::new(&[1, 2, 3]);
     let (node, incarnation) = harness.join("n1", 1);
     harness.propose(Command::ReportNode { node, incarnation, report: Arc::default() });
@@ -226,14 +225,59 @@ fn a_confirmed_fence_is_not_lost_behind_a_weaker_proof() {
     beat_for(&mut harness, node, incarnation, 3);
     let cause = FenceCause::Operator { reason: "test".into() };
     harness.propose(Command::BeginFencing { node, incarnation, cause });
+    assert_eq!(claims(&mut harness, node), 1);
+    (harness, node, incarnation)
+}
+
+fn claims(harness: &mut Harness, node: NodeId) -> usize {
     let leader = harness.leader();
-    assert_eq!(harness.members[&leader].state().unwrap().claim_count(node), 1);
-    let message = ToLeader::Ended { incarnation, proof: Proof::Guard };
-    let (method, evidence) = (Arc::from("power"), Arc::from("off"));
-    let confirmed = Input::FenceConfirmed { node, incarnation, method, evidence };
-    harness.batch(leader, vec![Input::AgentMessage { link: Link(1), message }, confirmed]);
+    harness.members[&leader].state().expect("a leader has a state").claim_count(node)
+}
+
+fn switched_off(node: NodeId, incarnation: Incarnation) -> Input {
+    Input::FenceConfirmed { node, incarnation, method: "power".into(), evidence: "off".into() }
+}
+
+/// A change of members holds the confirmation back until the guard's proof has ended the fencing.
+#[test]
+fn a_confirmed_fence_is_not_lost_behind_the_guards_proof() {
+    for changes_members in [false, true] {
+        let (mut harness, node, incarnation) = fencing_of_kept_container();
+        let leader = harness.leader();
+        let followers: Vec<MemberId> = harness.members.keys().copied().filter(|id| *id != leader).collect();
+        let message = ToLeader::Ended { incarnation, proof: Proof::Guard };
+        let mut inputs = vec![Input::AgentMessage { link: Link(1), message }];
+        if changes_members {
+            let Member { name, peer_address, api_address, secret, .. } = member(4);
+            harness.propose(Command::AddMember { name, peer_address, api_address, secret }).outcome.expect("it is new");
+            inputs.push(Input::ChangeMembership { ticket: Ticket(1_000_000), change: Change::AddLearner(MemberId(4)) });
+        }
+        inputs.push(switched_off(node, incarnation));
+        harness.stalled_disks.extend(&followers);
+        inputs.into_iter().for_each(|input| harness.input(leader, input));
+        followers.iter().for_each(|id| harness.heal_disk(*id));
+        harness.run(Span::millis(1_000));
+        assert_eq!(claims(&mut harness, node), 0, "with a change of members: {changes_members}");
+    }
+}
+
+/// Slow disks keep the end of the lease in the log, uncommitted, until the power switch has answered.
+#[test]
+fn a_confirmed_fence_is_not_lost_behind_the_end_of_the_lease() {
+    let (mut harness, node, incarnation) = fencing_of_kept_container();
+    let leader = harness.leader();
+    harness.run(Span::millis(100));
+    let followers: Vec<MemberId> = harness.members.keys().copied().filter(|id| *id != leader).collect();
+    let entries = harness.logs[&leader].1.len();
+    while harness.logs[&leader].1.len() == entries {
+        harness.stalled_disks.extend(&followers);
+        harness.run(Span::millis(25));
+    }
+    assert!(matches!(harness.health(node), Health::Fencing { .. }));
+    harness.input(leader, switched_off(node, incarnation));
+    followers.iter().for_each(|id| harness.heal_disk(*id));
     harness.run(Span::millis(1_000));
-    assert_eq!(harness.members[&leader].state().unwrap().claim_count(node), 0);
+    assert_eq!(claims(&mut harness, node), 0);
 }
 
 #[test]
