@@ -3,6 +3,7 @@
 set -euo pipefail
 packages=apparmor,busybox-static,criu,crun,e2fsprogs,iproute2,jq,kmod,lxcfs,netbase,nfs-kernel-server,nftables
 packages+=,ceph-common,dmsetup,drbd-utils,openssh-client,procps,restic,rsync,runc,systemd,zstd
+packages+=,multipath-tools,open-iscsi,sg3-utils,udev
 # The kernel is only unpacked: its package would build an initial RAM disk, which takes minutes.
 # shellcheck disable=SC2016 # the shell of the hook expands that
 mmdebstrap --quiet --variant=minbase --dpkgopt=force-unsafe-io --include=$packages \

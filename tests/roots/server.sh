@@ -26,6 +26,9 @@ printf '#!/bin/sh\nexit 101\n' | install /dev/stdin tree/usr/sbin/policy-rc.d
 recommended=(bridge-utils busybox-static ca-certificates criu crun curl e2fsprogs lxcfs nftables restic rsync zstd)
 echo "${recommended[@]}" >recommended
 add apparmor dhcpcd-base ifupdown kmod linux-base sudo udev xz-utils drbd-utils netplan.io nut-client nut-server "${recommended[@]}"
+add multipath-tools open-iscsi
+# Only the stories with a SAN enable these, which would slow every boot.
+chroot tree systemctl --quiet disable multipathd.service multipathd.socket iscsid.service iscsid.socket open-iscsi.service
 rm tree/usr/sbin/policy-rc.d tree/etc/dpkg/dpkg.cfg.d/99mmdebstrap
 
 for root in tree system; do

@@ -1,5 +1,5 @@
-//! Models the quorum lease, the handover with its live steps, pauses, the fence of images and mirrored disks as
-//! transition systems that are searched to the last state. A search returns the shortest run that breaks an invariant.
+//! Models the quorum lease, the handover with its live steps, pauses, the fence of images, mirrored disks and a SAN
+//! as transition systems that are searched to the last state. A search returns the shortest run that breaks an invariant.
 //!
 //! Each rule of the design is a switch, because a model that finds nothing when a rule is missing would prove nothing
 //! when it is there. The models share no code with the product; the simulator runs that.
@@ -10,6 +10,7 @@ pub mod lease;
 pub mod live;
 pub mod mirror;
 pub mod pause;
+pub mod san;
 
 use std::fmt::Debug;
 use std::marker::PhantomData;

@@ -11,6 +11,7 @@ use models::lease::{self, Change, Lease};
 use models::live::{self, Live};
 use models::mirror::{self, Mirror};
 use models::pause::{self, Pause};
+use models::san::{self, San};
 use models::{Alike, RuleSet, Rules, exhaust, refute};
 use stateright::Model;
 
@@ -382,4 +383,20 @@ fn each_rule_of_the_mirror_is_needed() {
         without(ReleasedBeforeParting, "NoStalePrimary"),
         without(ReleaseNeedsEqualCopies, "OneCopyHasAll"),
     ]);
+}
+
+// ---- A SAN ----
+
+#[test]
+fn no_write_lands_on_a_san_after_a_takeover() {
+    holds("SAN", San { rules: RuleSet::all() }, None);
+}
+
+#[test]
+fn each_rule_of_the_san_is_needed() {
+    let without = |rule: &san::Rule| {
+        let breaks = if *rule == san::Rule::OnlyRevokedKeysPreempted { "LiveKeyStays" } else { "NoLateWrite" };
+        (vec![*rule], bites("SAN", &[*rule], San { rules: RuleSet::all().without(*rule) }, breaks))
+    };
+    every_rule_bites(san::Rule::ALL.iter().map(without).collect());
 }
