@@ -72,6 +72,7 @@ fn check_all(state: &State, decisions: StateHash) -> Vec<Violation> {
     state.containers().for_each(|container| sound_container(state, container, &mut found));
     ports(state, &mut found);
     state.disks().for_each(|disk| sound_disk(state, disk, &mut found));
+    state.luns().for_each(|lun| sound_lun(lun, &mut found));
     bounds(state, &mut found);
     found.0
 }
@@ -178,6 +179,22 @@ fn indexes(state: &State, decisions: StateHash, found: &mut Found) {
     found.unless(fresh.node_names.len() == state.node_count(), "NamesAreUnique", || "two nodes share a name".into());
     let members: BTreeSet<_> = state.members().map(|member| &member.name).collect();
     found.unless(members.len() == state.members().count(), "NamesAreUnique", || "two members share a name".into());
+}
+
+/// No extent belongs to two volumes, no node has two keys in use, and a volume is held only by a key that is not gone.
+fn sound_lun(lun: &crate::Lun, found: &mut Found) {
+    let (name, mut taken) = (&lun.storage, BTreeSet::new());
+    for volume in &lun.volumes {
+        let is_own = volume.extents.iter().all(|extent| taken.insert(*extent));
+        found.unless(is_own, "OneVolumePerExtent", || format!("{} shares an extent on {name}", volume.volume));
+        let is_writable = |key| lun.key(key).is_some_and(|it| it.stage != crate::KeyStage::Gone);
+        let is_held_well = volume.hold.is_none_or(|hold| is_writable(hold.key));
+        found.unless(is_held_well, "HeldByAKey", || format!("the key of {} on {name} is gone", volume.volume));
+    }
+    for key in lun.keys.iter().filter(|key| matches!(key.stage, crate::KeyStage::Issued | crate::KeyStage::Live)) {
+        let is_only = key.node.and_then(|node| lun.key_of(node)) == Some(key);
+        found.unless(is_only, "OneKeyPerNode", || format!("{:?} has two keys for {name}", key.node));
+    }
 }
 
 /// A disk has at most one writer, and all that it knows of a member belongs to that member's current epoch.

@@ -66,6 +66,7 @@ pub use model::repairs::*;
 pub use model::replaced::*;
 pub use model::report::*;
 pub use model::resources::Resources;
+pub use model::san::*;
 pub use model::score::Score;
 pub use model::service::*;
 pub use model::settings::*;

@@ -31,7 +31,7 @@ mod table;
 #[cfg(quorate_mutants)]
 pub use switch::{is_active, place, reached, with};
 #[cfg(quorate_mutants)]
-pub use table::{Bug, ELSEWHERE, MIRROR, QUICK, TABLE};
+pub use table::{Bug, ELSEWHERE, MIRROR, QUICK, SAN, TABLE};
 
 /// Returns whether the planted bug of this name is switched on, which is never so in this build.
 #[cfg(not(quorate_mutants))]

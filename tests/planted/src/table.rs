@@ -12,6 +12,9 @@ pub struct Bug {
 /// Marks the bugs that are hunted in the world of one mirror.
 pub const MIRROR: &str = "a rule of mirrors";
 
+/// The same for the world of one LUN.
+pub const SAN: &str = "a rule of a SAN";
+
 const fn bug(name: &'static str, stands_for: &'static str, mistake: &'static str) -> Bug {
     Bug { name, stands_for, mistake }
 }
@@ -146,6 +149,15 @@ pub const TABLE: &[Bug] = &[
     bug("unfenced-holder-shuts-nobody-out", "(d1)", "a node that cannot be fenced leaves the owner as it is"),
     bug("claim-not-read-again", "(d2)", "a slow node mounts an image that it has taken from a later epoch"),
     bug("stillness-never-awaited", "(d3)", "the wait is left out after a holder that wrote as root"),
+    // A SAN:
+    bug("live-key-is-registered-again", SAN, "a node without a gate registers its old key instead of giving it up"),
+    bug("gate-outlives-its-key", SAN, "a node registers a new key while the gate of the old one is open"),
+    bug("volume-passes-on-without-its-key", SAN, "the node of a container gets its volume at once"),
+    bug("absent-key-counts-as-gone", SAN, "a key that is not registered is gone without the wait"),
+    bug("contested-replacement-counts", SAN, "a node's replacement of its key counts although another has preempted it"),
+    bug("path-is-added-beside-writes", SAN, "a further path is registered without suspending the gate"),
+    bug("recovered-log-outranks-the-labels", SAN, "a recovered cluster grants volumes without reading the labels"),
+    bug("release-counts-without-its-key", SAN, "a volume passes on when a node whose key is revoked has released it"),
     // Mirrors:
     bug("stale-copy-is-promoted", MIRROR, "a copy that is complete counts as current"),
     bug("mirror-ignores-versions", MIRROR, "a late request of a copy counts"),

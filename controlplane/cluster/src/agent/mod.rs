@@ -2,6 +2,7 @@
 //! and `decide`, and encoded by `proto`. Addresses and secrets belong to the connection. See docs/reference/guarantees.md.
 
 mod disks;
+mod san;
 mod services;
 mod volumes;
 
@@ -26,6 +27,7 @@ use crate::model::template::Template;
 use crate::model::time::{Moment, Span};
 
 pub use self::disks::{JobOrder, MountOrder, Source, WantedDisk, WatchedDevice};
+pub use self::san::{Grant, GrantDelay, LunOrder};
 pub use self::services::{Endpoint, Routing, WantedAddress, WantedMember, WantedService};
 pub use self::volumes::{Loan, MirrorOrder, WatchedVolume};
 pub use crate::model::interface::Interface;
@@ -137,6 +139,11 @@ pub enum ToLeader {
         incarnation: Incarnation,
         findings: Vec<crate::MirrorFinding>,
     },
+    /// The node's report about one LUN. Repeated, and quickly while it waits for something.
+    Lun {
+        incarnation: Incarnation,
+        report: Arc<crate::LunReport>,
+    },
 }
 
 /// From the leader to an agent.
@@ -195,6 +202,8 @@ pub struct Watch {
     pub takeovers_fence: bool,
     /// The volumes of this node.
     pub volumes: Vec<WatchedVolume>,
+    /// One for each storage of kind san, by name.
+    pub luns: Vec<LunOrder>,
     /// Time after which the guard kills paused containers; 0 for the default.
     pub kill_paused_after: Span,
     /// Containers are reported as ready when their probes have passed. Members of groups always are.

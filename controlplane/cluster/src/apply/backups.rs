@@ -473,8 +473,17 @@ impl Step<'_> {
         });
         let run = run.transpose()?;
         copy.iter().try_for_each(|copy| self.check_foreign_copy(&spec.storage, copy))?;
-        let created = self.create_with(spec, annotations, job.clone(), *home)?;
+        let orphan = match job {
+            Job::Adopt { from } => self.orphan_on_lun(&spec.storage, (*from).into())?,
+            _ => None,
+        };
+        // The container's volume has its extents already, so it counts as free while the size is checked.
+        let lun = orphan.and_then(|orphan| self.set_orphan_aside(&spec.storage, orphan));
+        let created = self.create_with(spec, annotations, job.clone(), *home);
+        lun.into_iter().for_each(|lun| self.state.put_lun(lun));
+        let created = created?;
         if let Done::Container(id) = created {
+            orphan.into_iter().for_each(|orphan| self.give_orphan(&spec.storage, orphan, id.into()));
             self.keep_with_group(id);
             copy.iter().for_each(|copy| self.adopt_copy(id.into(), &spec.storage, copy));
             if let Job::Retrieve { target, origin, .. } = job

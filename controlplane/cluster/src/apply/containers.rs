@@ -93,6 +93,7 @@ impl Step<'_> {
         self.state.template(&spec.template).ok_or_else(|| not_found(Kind::Template, &spec.template))?;
         self.state.storage(&spec.storage).ok_or_else(|| not_found(Kind::Storage, &spec.storage))?;
         self.check_size(spec)?;
+        self.check_policy_on_lun(spec)?;
         self.check_member(spec)
     }
 
@@ -312,6 +313,7 @@ impl Step<'_> {
         let mut spec = ContainerSpec::clone(&self.container(id)?.spec);
         if std::mem::replace(&mut spec.on_quorum_loss, on_quorum_loss) != on_quorum_loss {
             self.check_member(&spec)?;
+            self.check_policy_on_lun(&spec)?;
             self.put_policy(id, on_quorum_loss);
             self.share_policy(&spec);
         }

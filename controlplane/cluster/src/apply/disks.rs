@@ -76,6 +76,10 @@ impl Step<'_> {
             ));
         }
         if let Backing::Image { storage, bytes } = &spec.backing {
+            if self.state.lun(storage).is_some() {
+                let problem = format!("{storage} is of kind san; give a shared disk a LUN of its own, with --device");
+                return Err(invalid("storage", problem));
+            }
             self.has_port_left(storage)?;
             self.check_disk_size(storage, None, *bytes)?;
         }

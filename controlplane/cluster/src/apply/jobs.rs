@@ -24,6 +24,7 @@ impl Step<'_> {
         // This comes first, so that nobody stops a container for a restore that is refused anyway.
         if job.replaces_files() {
             self.may_replace(&container)?;
+            self.check_room_for_copy(&container)?;
         }
         match job {
             // A backup or a rescue also fills a container that was never started.
@@ -82,7 +83,7 @@ impl Step<'_> {
             let problem = format!("{} has {SNAPSHOTS_MAX} already; remove one first", container.spec.name);
             return Err(invalid("name", problem));
         }
-        Ok(())
+        self.check_room_for_copy(container)
     }
 
     pub(super) fn clone_container(&mut self, source: ContainerId, snapshot: Option<&Name>, name: &Name) -> Outcome {

@@ -41,6 +41,7 @@ mod mirrors;
 mod mirror_encryption;
 mod mirror_work;
 mod mirror_disks;
+mod san;
 mod storage_moves;
 mod notifications;
 mod planned_work;
@@ -271,6 +272,7 @@ impl<'a> Step<'a> {
             Notification(command) => self.change_notifications(command),
             Backup(command) => self.change_backups(command),
             Mirror { volume, storage, command } => self.change_mirror(*volume, storage, command),
+            San(command) => self.change_lun(command),
 
             ResetBudget { container } => self.clear_failures(*container),
             TryAgain { container } => self.try_again(*container),

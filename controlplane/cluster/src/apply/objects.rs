@@ -35,6 +35,9 @@ fn check_settings(kind: &StorageKind, settings: &StorageSettings) -> Result<(), 
     let is_for_mirror = sync_rate.is_some() || verify_every.is_some() || replace_after.is_some();
     let (field, problem) = match () {
         () if is_for_mirror && !kind.is_mirror() => ("settings", "only a mirror syncs, verifies and replaces copies"),
+        () if allows_overcommit.is_some() && kind.is_san() => {
+            ("settings.allow_overcommit", "a LUN is never overcommitted; make it thin on the array instead")
+        }
         () if allows_overcommit.is_some() && !kind.has_devices() => {
             ("settings.allow_overcommit", "only the kinds mirror and rbd account for their space")
         }
@@ -129,6 +132,11 @@ impl Step<'_> {
                 valid::path("kind.rbd.config", config)?;
                 ("kind.rbd.path", path)
             }
+            StorageKind::San { path, bytes, device } => {
+                valid::area("kind.san.size_bytes", *bytes)?;
+                valid::path("kind.san.device", device)?;
+                ("kind.san.path", path)
+            }
         };
         valid::path(field, path)?;
         if !path.starts_with('/') {
@@ -142,6 +150,9 @@ impl Step<'_> {
         storage.settings.refuses_hazards = kind.is_mirror() && self.state.has_level(crate::level::DISK_FAULTS);
         self.return_deleted_to(&storage);
         self.state.put_storage(storage);
+        if kind.is_san() {
+            self.state.put_lun(crate::Lun::new(name.clone()));
+        }
         self.events.push(Event::StorageRegistered { name: name.clone() });
         Ok(Done::Nothing)
     }
@@ -175,6 +186,7 @@ impl Step<'_> {
             let by = format!("disk {}", disk.name).into();
             return Err(Rejected::InUse { kind: Kind::Storage, what: name.as_str().into(), by });
         }
+        self.check_lun_removal(name)?;
         self.keep_storage_for_deleted(&storage);
         self.state.drop_storage(name);
         self.events.push(Event::StorageRemoved { name: name.clone() });

@@ -32,7 +32,8 @@ impl Step<'_> {
             let Placement::Assigned(held) = &mut container.placement else { continue };
             let is_open = (held.node, held.incarnation, held.epoch) == (node.id, registration.ends, *epoch);
             let may_run_on = matches!(held.order, Order::Run | Order::Prepare { .. } | Order::Stop { .. });
-            if !is_open || !may_run_on || held.on_quorum_loss != OnQuorumLoss::Pause {
+            let lacks_key = self.state.lun(&container.spec.storage).is_some_and(|it| it.live_key_of(node.id).is_none());
+            if !is_open || !may_run_on || lacks_key || held.on_quorum_loss != OnQuorumLoss::Pause {
                 continue;
             }
             held.incarnation = Incarnation(self.index.0);

@@ -14,6 +14,7 @@ use crate::model::ids::{BootId, ContainerId, Epoch, Generation, Incarnation, Nod
 use crate::model::member::{Member, Membership};
 use crate::model::mirror::{Mirror, MirrorCopy};
 use crate::model::node::{Health, Node};
+use crate::model::san::{Lun, LunPhase};
 use crate::state::{Brake, PersistentState, State};
 
 /// Added to every epoch and to the next id of everything, once for each generation. No generation uses more by itself,
@@ -129,6 +130,11 @@ pub fn recover(state: &State, recovery: &Recovery) -> Result<State, CannotRecove
             .iter()
             .map(|(key, it)| (key.clone(), Arc::new(in_doubt(it, *logs, revision, keeps_hint))))
             .collect(),
+        luns: persistent
+            .luns
+            .iter()
+            .map(|(name, lun)| (name.clone(), Arc::new(unread(lun, *logs, revision))))
+            .collect(),
         accounts: persistent.accounts.clone(),
         // An old log may bring back tokens that were used or removed.
         join_tokens: OrdMap::new(),
@@ -199,6 +205,22 @@ fn in_doubt(mirror: &Mirror, logs: LogsRead, revision: Revision, keeps_hint: boo
         work: crate::MirrorWork { damage: mirror.work.damage.clone(), ..Default::default() },
         ..mirror.clone()
     }
+}
+
+/// The lost part of the log may have given out extents and keys. So all keys are revoked, and the labels are read before
+/// anything is granted.
+fn unread(lun: &Lun, logs: LogsRead, revision: Revision) -> Lun {
+    let mut lun = lun.clone();
+    if logs == LogsRead::Majority || planted!("recovered-log-outranks-the-labels") {
+        return lun;
+    }
+    (lun.phase, lun.survey) = (LunPhase::Surveying, revision.0);
+    // The keys that are still registered are found again, as those of any other log.
+    lun.keys.clear();
+    for volume in &mut lun.volumes {
+        (volume.hold, volume.wait) = (None, None);
+    }
+    lun
 }
 
 /// Returns the disk with its numbers above all that the lost part of the log may have given. Its holders keep it until

@@ -33,6 +33,7 @@ impl Step<'_> {
         self.has_port_left(&to.name)?;
         valid::spec(state, &moved.spec)?;
         self.check_size(&moved.spec)?;
+        self.check_policy_on_lun(&moved.spec)?;
         self.check_member(&moved.spec)?;
         placement::feasible(state, &moved, order.node)
             .map_err(|rejection| super::containers::infeasible(container.id, order.node, &rejection))

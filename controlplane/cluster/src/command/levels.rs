@@ -131,7 +131,10 @@ impl Command {
             Command::Disk { disk: _, command: _ } => crate::level::DISKS,
             Command::Notification(_) => crate::level::NOTIFICATIONS,
             Command::Backup(command) => command.level(),
-            Command::ConfigureStorage { name: _, kind: _, settings } => settings.level().max(crate::level::DISK_FAULTS),
+            Command::San(_) => crate::level::SAN,
+            Command::ConfigureStorage { name: _, kind, settings } => {
+                settings.level().max(kind.level()).max(crate::level::DISK_FAULTS)
+            }
             Command::Mirror { command: MirrorCommand::Report { finding, .. }, .. }
                 if finding.result.is_some() || finding.usage != Default::default() =>
             {

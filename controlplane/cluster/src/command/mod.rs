@@ -7,6 +7,7 @@ mod services;
 mod disks;
 mod notifications;
 mod mirrors;
+mod san;
 mod outcome;
 mod refusal_text;
 mod drains_and_groups;
@@ -48,6 +49,7 @@ pub use notifications::NotificationCommand;
 pub use outcome::{Applied, Done, Kind, Outcome, Rejected};
 pub use refusal_text::RefusalText;
 pub(crate) use refusal_text::{about_time, reworded};
+pub use san::SanCommand;
 pub use services::ServiceCommand;
 
 /// One normal entry of the log.
@@ -336,6 +338,8 @@ pub enum Command {
         storage: Name,
         command: crate::command::MirrorCommand,
     },
+    /// Changes the keys and volumes of a LUN.
+    San(SanCommand),
 
     // Failures and budgets.
     /// Forgives its failures. A container that was held for them is started again.

@@ -25,6 +25,8 @@ pub enum Done {
     Service(crate::ServiceId),
     Disk(crate::DiskId),
     Volume(crate::VolumeId),
+    /// The orders of any node about a LUN may have changed.
+    Lun,
 }
 
 /// One applied entry.

@@ -8,6 +8,7 @@ mod services;
 mod disks;
 mod notifications;
 mod mirrors;
+mod san;
 mod drains_and_groups;
 mod shutdown;
 mod repairs;
@@ -36,6 +37,7 @@ pub use drains_and_groups::PlannedEvent;
 pub use mirrors::{MirrorEvent, MirrorNews};
 pub use notifications::{NotificationEvent, NotificationNews};
 pub use repairs::{RepairEvent, RepairNews};
+pub use san::{SanEvent, SanNews};
 pub use services::ServiceEvent;
 pub use shutdown::ShutdownEvent;
 pub use site::SiteEvent;
@@ -485,4 +487,5 @@ pub enum Event {
     Repair(RepairEvent),
     #[serde(rename = "SiteChange")] // `Externals` has the name `Site`
     Site(SiteEvent),
+    San(SanEvent),
 }

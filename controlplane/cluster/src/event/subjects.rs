@@ -131,6 +131,7 @@ impl Event {
             Disk { what, .. } => what.kind(),
             Backup(event) => event.kind(),
             Mirror(event) => event.kind(),
+            San(event) => event.kind(),
             Notification(event) => event.kind(),
             ContainerThawed { .. } => "container-thawed",
             ContainerBacksOff { .. } => "container-backs-off",
@@ -174,6 +175,7 @@ impl Event {
             | StorageRemoved { name }
             | StorageLost { storage: name, .. }
             | StorageBack { storage: name, .. }
+            | San(super::SanEvent { storage: name, .. })
             | StorageMarked { storage: name, .. } => vec![object("storage", name)],
             NetworkRegistered { name }
             | NetworkRemoved { name }
@@ -246,6 +248,7 @@ impl Event {
             Disk { what, .. } => what.node(),
             Backup(event) => event.node,
             Mirror(event) => Some(event.node),
+            San(event) => event.node,
             _ => None,
         }
     }

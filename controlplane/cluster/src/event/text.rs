@@ -177,6 +177,7 @@ impl Tell for Event {
                 write!(f, "{name} runs on at {}; it was paused for {took}: no majority", names.node_name(*node))
             }
             Mirror(event) => f.write_str(&event.text),
+            San(event) => f.write_str(&event.text),
             ContainerBacksOff { name, on, delay, restart, of, .. } => {
                 write!(f, "{name} failed on {}: restart {restart} of {of} in {delay}", names.node_name(*on))
             }

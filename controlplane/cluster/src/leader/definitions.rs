@@ -10,6 +10,7 @@ use crate::level::BACKUPS;
 use crate::model::container::{Container, Desired, Observed};
 use crate::model::ids::{ContainerId, Name, NodeId};
 use crate::model::time::{Span, WallTime};
+use crate::query::volumes::{self, Owner};
 use crate::state::State;
 
 const EVERY: Span = Span::seconds(2);
@@ -18,7 +19,7 @@ const BATCH: usize = 50;
 const AT_ONCE: usize = 10;
 const RETRY: Span = Span::seconds(60);
 
-/// A storage, and for a local one or a mirror its node.
+/// A storage, and for a local one, a mirror or a LUN the node that writes.
 type StorageLocation = (Name, Option<NodeId>);
 
 #[derive(Default)]
@@ -108,6 +109,12 @@ fn places(state: &State, container: &Container) -> Vec<(StorageLocation, u64)> {
     };
     if !storage.kind.has_devices() {
         return vec![((storage.name.clone(), container.home.filter(|_| storage.kind.is_local())), 0)];
+    }
+    if let Some(lun) = state.lun(&storage.name) {
+        // Only the holder of a volume writes to it. Another node may have done so since this one last had it.
+        let has_labels = lun.volume(container.id.into()).is_some_and(|volume| volume.labelled > 0);
+        let node = volumes::reader(state, Owner::Container(container)).filter(|_| has_labels);
+        return node.map(|node| ((storage.name.clone(), Some(node)), container.epoch.0)).into_iter().collect();
     }
     // A copy has its folder, and an agent that can write there, once its disk is known.
     let copies = state.mirror(container.id.into(), &storage.name).into_iter().flat_map(|mirror| &mirror.copies);

@@ -84,6 +84,7 @@ kinds! {
     MIRROR_DEGRADED: "mirror-degraded", Warning, 300;
     MIRROR_DISK_FULL: "mirror-disk-full", Warning, 10;
     MIRROR_VERIFY_FAILED: "mirror-verify-failed", Warning, 300;
+    SAN_PATH_LOST: "san-path-lost", Warning, 60;
     STORAGE_NEARLY_FULL: "storage-nearly-full", Warning, 10;
     STORAGE_UNSAFE: "storage-unsafe", Warning, 60;
     BACKUP_OVERDUE: "backup-overdue", Warning, 10;

@@ -27,6 +27,7 @@ pub mod storage;
 pub mod mirror;
 pub mod mirror_work;
 pub mod mirror_disk;
+pub mod san;
 pub mod network;
 pub mod tunnel;
 pub mod dhcp;

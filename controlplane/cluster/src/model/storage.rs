@@ -149,6 +149,14 @@ pub enum StorageKind {
         /// The path of Ceph's configuration on every node.
         config: Arc<str>,
     },
+    /// Each volume is some extents of one LUN, which every node sees.
+    San {
+        /// A folder on each node's own disk, for templates.
+        path: Arc<str>,
+        bytes: u64,
+        /// The path of the LUN in /dev on every node.
+        device: Arc<str>,
+    },
 }
 
 /// The first kind keeps the hash from when it was the only one, so older state hashes stay valid.
@@ -164,6 +172,7 @@ impl StableHash for StorageKind {
             StorageKind::Rbd { path, bytes, pool, user, config } => {
                 (self.word(), path, bytes, pool, user, config).feed(stream)
             }
+            StorageKind::San { path, bytes, device } => (self.word(), path, bytes, device).feed(stream),
         }
     }
 }
@@ -172,7 +181,12 @@ impl StorageKind {
     /// Returns its folder, which has the same path on every node and holds its templates.
     pub fn folder(&self) -> &str {
         use StorageKind::*;
-        let (Directory { path } | Local { path } | Loop { path, .. } | Mirror { path, .. } | Rbd { path, .. }) = self;
+        let (Directory { path }
+        | Local { path }
+        | Loop { path, .. }
+        | Mirror { path, .. }
+        | Rbd { path, .. }
+        | San { path, .. }) = self;
         path
     }
 
@@ -188,12 +202,32 @@ impl StorageKind {
 
     /// Whether everything of a container lies in a block device, which only one node at a time can open.
     pub fn has_devices(&self) -> bool {
-        matches!(self, StorageKind::Mirror { .. } | StorageKind::Rbd { .. })
+        self.volume_bytes().is_some()
     }
 
-    /// Returns the time without an answer after which a node has lost it. Ceph takes half a minute to replace a dead OSD.
+    /// Returns the size of a block device whose container sets none; `None` for a kind without block devices.
+    pub fn volume_bytes(&self) -> Option<u64> {
+        match self {
+            StorageKind::Mirror { bytes, .. } | StorageKind::Rbd { bytes, .. } | StorageKind::San { bytes, .. } => {
+                Some(*bytes)
+            }
+            StorageKind::Directory { .. } | StorageKind::Local { .. } | StorageKind::Loop { .. } => None,
+        }
+    }
+
+    /// Returns the time without an answer after which a node has lost it.
     pub fn hangs_after(&self) -> Span {
-        Span::seconds(if matches!(self, StorageKind::Rbd { .. }) { 60 } else { 10 })
+        Span::seconds(match self {
+            // Ceph takes half a minute to replace a dead OSD.
+            StorageKind::Rbd { .. } => 60,
+            // With their defaults, open-iscsi and multipathd take 15 s to give up a path.
+            StorageKind::San { .. } => 30,
+            _ => 10,
+        })
+    }
+
+    pub fn is_san(&self) -> bool {
+        matches!(self, StorageKind::San { .. })
     }
 
     pub fn is_mirror(&self) -> bool {
@@ -213,6 +247,7 @@ impl StorageKind {
             StorageKind::Loop { .. } => "loop",
             StorageKind::Mirror { .. } => "mirror",
             StorageKind::Rbd { .. } => "rbd",
+            StorageKind::San { .. } => "san",
         }
     }
 }

@@ -38,6 +38,7 @@ impl Watch {
             nodes: Arc::default(),
             takeovers_fence: false,
             volumes: Vec::new(),
+            luns: Vec::new(),
             kill_paused_after: Some(state.settings().kill_paused_after)
                 .filter(|limit| *limit != crate::Settings::default().kill_paused_after)
                 .unwrap_or_default(),

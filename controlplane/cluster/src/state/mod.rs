@@ -173,6 +173,7 @@ impl State {
             site: crate::Site::default(),
             updates: Updates::default(),
             mirrors: OrdMap::new(),
+            luns: OrdMap::new(),
             accounts: OrdMap::new(),
             join_tokens: OrdMap::new(),
             authorities: Arc::default(),

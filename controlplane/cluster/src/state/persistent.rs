@@ -89,6 +89,9 @@ pub struct PersistentState {
     /// By volume and storage.
     #[level(VOLUMES)]
     pub mirrors: OrdMap<(VolumeId, Name), Arc<Mirror>>,
+    /// One for each storage of kind san.
+    #[level(SAN)]
+    pub luns: OrdMap<Name, Arc<crate::Lun>>,
     #[level(ACCESS)]
     pub accounts: OrdMap<Name, Arc<Account>>,
     #[level(ACCESS)]

@@ -11,7 +11,7 @@ use cluster::{
 };
 
 use super::fencing::awaits_receipt;
-use super::{Draft, Leadership, Pending, disks, mirrors, reports, services};
+use super::{Draft, Leadership, Pending, disks, mirrors, reports, san, services};
 use crate::proposals::Origin;
 use crate::{Effect, Link};
 
@@ -61,6 +61,7 @@ impl Leadership {
             | ToLeader::Serves { incarnation, .. }
             | ToLeader::Disks { incarnation, .. }
             | ToLeader::Mirrors { incarnation, .. }
+            | ToLeader::Lun { incarnation, .. }
                 if node.up() != Some(incarnation) => {}
             ToLeader::Report { incarnation, reports } => reports::reported(node.id, incarnation, reports, draft),
             ToLeader::TermsInForce { incarnation, terms } => propose_terms(node, incarnation, terms, draft),
@@ -68,6 +69,7 @@ impl Leadership {
             ToLeader::Serves { incarnation, findings } => services::reported(node.id, incarnation, &findings, draft),
             ToLeader::Disks { incarnation, findings } => disks::reported(node.id, incarnation, findings, draft),
             ToLeader::Mirrors { incarnation, findings } => mirrors::reported(node.id, incarnation, findings, draft),
+            ToLeader::Lun { incarnation, report } => san::reported(node.id, incarnation, report, draft),
         }
     }
 
@@ -160,7 +162,8 @@ fn speaking_incarnation(message: &ToLeader) -> Option<Incarnation> {
         | ToLeader::Finds { incarnation, .. }
         | ToLeader::Serves { incarnation, .. }
         | ToLeader::Disks { incarnation, .. }
-        | ToLeader::Mirrors { incarnation, .. } => Some(*incarnation),
+        | ToLeader::Mirrors { incarnation, .. }
+        | ToLeader::Lun { incarnation, .. } => Some(*incarnation),
     }
 }
 

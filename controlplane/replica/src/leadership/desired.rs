@@ -34,6 +34,12 @@ pub fn orders_for(
         reports_ready: readiness::must_report(state, node),
         ..Watch::of(state)
     };
+    // An older agent could read nothing of a set with such a storage.
+    if state.node_report(node).is_some_and(|kept| kept.report.feature_level >= cluster::level::SAN) {
+        watch.luns = cluster::query::volumes::san::orders(state, node);
+    } else {
+        watch.storages.retain(|storage| !storage.kind.is_san());
+    }
     if specs.iter().any(|(_, spec)| could_claim_node_address(spec)) {
         watch.nodes = Arc::clone(node_addresses);
     }

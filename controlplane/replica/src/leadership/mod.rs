@@ -17,6 +17,7 @@ mod reports;
 mod services;
 mod disks;
 mod mirrors;
+mod san;
 mod silence;
 mod outages;
 mod planning;

@@ -122,6 +122,7 @@ impl Sessions {
     pub fn applied(&mut self, state: &State, events: &[Event], outcome: &Outcome) {
         self.mark_for_outcome(state, events, outcome);
         self.mark_each(super::mirrors::nodes_concerned(state, events, outcome));
+        self.mark_each(super::san::nodes_concerned(state, events, outcome));
         for event in events {
             self.mark_for_event(state, event);
         }

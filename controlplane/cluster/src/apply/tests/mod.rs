@@ -24,3 +24,4 @@ mod removals;
 mod live;
 mod disks;
 mod repairs;
+mod san;

@@ -86,6 +86,7 @@ pub(crate) enum Table {
     Lease,
     /// Absent while it has its default.
     Site,
+    Lun,
 }
 
 /// The fields that exist once.

@@ -111,6 +111,7 @@ impl Level for StorageKind {
             StorageKind::Local { path: _ } => SYSTEM,
             StorageKind::Loop { path: _, bytes: _, protected: _ } => PORTS_AND_USERS,
             StorageKind::Mirror { .. } | StorageKind::Rbd { .. } => VOLUMES,
+            StorageKind::San { .. } => crate::level::SAN,
         }
     }
 }

@@ -38,6 +38,7 @@ fn disks(state: &State, storage: &Storage) -> Vec<Check> {
     let (name, alarms) = (storage.name.as_str(), volumes::storage_alarms(state, storage));
     let (hazards, full): (Vec<_>, Vec<_>) =
         alarms.into_iter().partition(|it| it.kind == crate::AlarmKind::STORAGE_UNSAFE);
+    let (paths, full): (Vec<_>, Vec<_>) = full.into_iter().partition(|it| it.kind == crate::AlarmKind::SAN_PATH_LOST);
     let warn = |check: Check, text: &AlarmText| {
         let (measured, remedy) = text.fault_and_remedy();
         check.bad(Verdict::Warn, measured, remedy)
@@ -54,7 +55,8 @@ fn disks(state: &State, storage: &Storage) -> Vec<Check> {
         hazards.first().map(|it| warn(Check::new("durable-writes", name, "a sync outlasts a power cut"), &it.text));
     let damage = state.mirrors().filter(|it| it.storage == storage.name).find_map(|it| volumes::damage_text(state, it));
     let damage = damage.map(|text| warn(Check::new("equal-copies", name, "equal and readable"), &text));
-    [room].into_iter().chain(hazard).chain(damage).collect()
+    let paths = paths.first().map(|it| warn(Check::new("san-paths", name, "every path is up"), &it.text));
+    [room].into_iter().chain(hazard).chain(damage).chain(paths).collect()
 }
 
 fn encryption(state: &State, storage: &Storage) -> Check {

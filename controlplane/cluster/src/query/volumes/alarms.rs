@@ -63,7 +63,9 @@ pub fn of_storage(state: &State, storage: &Storage) -> Vec<Alarm> {
         let up = state.nodes().filter(|node| node.up().is_some());
         up.filter_map(|node| Some((node, state.node_report(node.id)?.report.storages.get(name)?)))
     };
-    if findings().any(|(_, found)| found.is_pool_full()) {
+    if let Some(lun) = state.lun(name) {
+        return super::san::alarms(state, lun);
+    } else if findings().any(|(_, found)| found.is_pool_full()) {
         let text = AlarmText::new(format!("the Ceph pool of storage {name} is full, and its containers wait"))
             .then(format!("add space or raise its quota, or free some with `quoratectl storage discard {name} --all`"));
         return vec![AlarmKind::STORAGE_FULL.about(name, text)];

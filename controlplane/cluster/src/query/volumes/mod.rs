@@ -1,8 +1,8 @@
-//! Volumes on storages of the kinds mirror and rbd: who holds each, how large it is, and which node reads one that nobody
+//! Volumes on storages of the kinds mirror, rbd and san: who holds each, how large it is, and which node reads one that nobody
 //! holds. `reach` says which nodes can use the copies of a mirror, `orders` what a node must know, and `alarms` what is
 //! wrong. `room` counts disk room, `fill` warns of full file systems on every kind, and `stalls` judges those that
 //! do not answer. `queue` orders syncs and verifications, and `damage` tells what those have found. `encryption` moves
-//! mirrors into the tunnel, and `kernels` warns of a kernel that mirrors cannot use.
+//! mirrors into the tunnel, and `kernels` warns of a kernel that mirrors cannot use. `san` has the questions about a LUN.
 //! See docs/internals/design/volumes.md.
 
 mod alarms;
@@ -16,6 +16,7 @@ mod orders;
 mod failing;
 mod queue;
 mod reach;
+pub mod san;
 pub mod space;
 pub mod stalls;
 pub mod templates;
@@ -33,7 +34,7 @@ use crate::model::job::Job;
 use crate::model::mirror::Mirror;
 use crate::model::names::Names as _;
 use crate::model::node::Node;
-use crate::model::storage::{Storage, StorageKind};
+use crate::model::storage::Storage;
 use crate::state::State;
 
 pub use self::alarms::{
@@ -247,6 +248,10 @@ fn loss_on<'s>(state: &'s State, node: NodeId, storage: &Name) -> Option<&'s str
     present_finding(state, node, storage).filter(|it| !it.is_usable()).map(|it| &*it.fault)
 }
 
+pub(crate) fn has_lost(state: &State, node: NodeId, storage: &Name) -> bool {
+    loss_on(state, node, storage).is_some()
+}
+
 /// Returns the disk of a mirror storage, if the node's present incarnation has reported one.
 pub fn disk_of<'s>(state: &'s State, node: NodeId, storage: &Name) -> Option<&'s crate::MirrorDisk> {
     present_finding(state, node, storage).map(|it| &it.disk).filter(|disk| !disk.stamps.is_empty())
@@ -275,18 +280,37 @@ pub(crate) fn mirror_bytes(state: &State, owner: Owner<'_>, storage: &Storage) -
 
 /// Returns the room that the volume needs now: for its files, for its snapshots, and for a copy that is being made.
 pub fn bytes(state: &State, owner: Owner<'_>, storage: &Storage) -> u64 {
-    let runs = || state.backups().runs.values().filter(|run| run.attempt.is_some()).map(|run| &run.work);
-    let bytes = match (owner, &storage.kind) {
-        (Owner::Container(it), StorageKind::Mirror { bytes: usual, .. } | StorageKind::Rbd { bytes: usual, .. }) => {
+    let has_copy = matches!(owner, Owner::Container(container) if is_copying(state, container));
+    room(state, owner, storage, has_copy)
+}
+
+/// Returns the room that the volume of a container would need during a snapshot or a restore.
+pub(crate) fn bytes_with_copy(state: &State, owner: Owner<'_>, storage: &Storage) -> u64 {
+    room(state, owner, storage, true)
+}
+
+/// Whether a second copy of the container's files is being made in its volume.
+pub(crate) fn is_copying(state: &State, container: &Container) -> bool {
+    container.job.as_deref().is_some_and(|job| matches!(job, Job::TakeSnapshot { .. }) || job.replaces_files())
+        || running_work(state).any(|work| matches!(work, Work::Snapshot { container: id, .. } if *id == container.id))
+}
+
+fn running_work(state: &State) -> impl Iterator<Item = &Work> {
+    state.backups().runs.values().filter(|run| run.attempt.is_some()).map(|run| &run.work)
+}
+
+fn room(state: &State, owner: Owner<'_>, storage: &Storage, has_copy: bool) -> u64 {
+    let bytes = match (owner, storage.kind.volume_bytes()) {
+        (Owner::Container(it), Some(usual)) => {
             let coming = (it.spec.storage != storage.name).then(|| state.move_of(it.id)).flatten();
             let limit = Some(coming.map_or(it.spec.disk_bytes, |order| order.disk_bytes))
                 .filter(|it| *it != 0)
-                .unwrap_or(*usual);
-            let copies =
-                it.job.as_deref().is_some_and(|job| matches!(job, Job::TakeSnapshot { .. }) || job.replaces_files())
-                    || runs().any(|work| matches!(work, Work::Snapshot { container, .. } if *container == it.id));
+                .unwrap_or(usual);
+            // The extents of a LUN are never given back, so a copy gets only what it needs there.
+            let copy = state.lun(&storage.name).map_or(limit, |lun| san::room_for_copy(lun, it, limit));
             let snapshots = it.snapshots.iter().map(|snapshot| snapshot.bytes);
-            snapshots.fold(limit * (1 + u64::from(copies)), u64::saturating_add)
+            let own = space::file_system_bytes(storage, limit) + if has_copy { copy } else { 0 };
+            snapshots.fold(own, u64::saturating_add)
         }
         (Owner::Disk(it), _) => {
             let Backing::Image { bytes, .. } = it.spec.backing else { return 0 };
@@ -295,7 +319,7 @@ pub fn bytes(state: &State, owner: Owner<'_>, storage: &Storage) -> u64 {
             // The snapshot with the image that a job replaces takes no room before that job has ended.
             let snapshots =
                 it.snapshots.iter().filter(|kept| it.job.as_ref().is_none_or(|job| job.number != kept.number));
-            let images = 1 + snapshots.count() as u64 + u64::from(it.job.is_some() || runs().any(fills));
+            let images = 1 + snapshots.count() as u64 + u64::from(it.job.is_some() || running_work(state).any(fills));
             bytes_for_disk(bytes, images)
         }
         (Owner::Container(_), _) => 0,

@@ -3,7 +3,7 @@
 
 use super::{Owner, bytes, size_text};
 use crate::model::container::ContainerSpec;
-use crate::model::ids::{Name, NodeId, VolumeId};
+use crate::model::ids::{ContainerId, Name, NodeId, VolumeId};
 use crate::model::mirror::{Mirror, MirrorCopy};
 use crate::model::names::Names as _;
 use crate::model::reason::Reason;
@@ -144,11 +144,18 @@ pub fn overcommit(state: &State, storage: &Storage) -> Option<String> {
         Some(promised.told(0, &format!("on {}", state.node_name(node))))
     };
     let in_all = || Some(promised_in(state, storage, None).filter(|it| it.exceeds(0))?.told(0, "in all"));
-    storage.kind.has_devices().then(|| state.nodes().find_map(|node| on_node(node.id)).or_else(in_all))?
+    let is_thin = storage.kind.has_devices() && !storage.kind.is_san();
+    is_thin.then(|| state.nodes().find_map(|node| on_node(node.id)).or_else(in_all))?
 }
 
 /// Returns why the storage refuses a volume of that size. `volume` is `None` for a new one.
 pub fn refusal_of_size(state: &State, storage: &Storage, volume: Option<VolumeId>, size: u64) -> Option<String> {
+    if storage.kind.is_san() {
+        let snapshots =
+            volume.and_then(|it| state.container(ContainerId(it.0))).into_iter().flat_map(|it| &*it.snapshots);
+        let size = snapshots.map(|it| it.bytes).fold(file_system_bytes(storage, size), u64::saturating_add);
+        return super::san::lack_of_room(state, storage, volume, size);
+    }
     storage.refuses_overcommit().then_some(())?;
     let copies = volume.and_then(|it| state.mirror(it, &storage.name)).into_iter().flat_map(|it| &it.copies);
     let on_nodes =
@@ -158,10 +165,13 @@ pub fn refusal_of_size(state: &State, storage: &Storage, volume: Option<VolumeId
     Some(format!("storage {} refuses overcommit, and {told}; choose a smaller size, or free some space", storage.name))
 }
 
-/// Returns the size of the file system of a container on a mirror or on Ceph.
+/// Returns the size of a container's volume on a storage of block devices.
 pub fn size_for(spec: &ContainerSpec, storage: &Storage) -> u64 {
-    match storage.kind {
-        StorageKind::Mirror { bytes, .. } | StorageKind::Rbd { bytes, .. } if spec.disk_bytes == 0 => bytes,
-        _ => spec.disk_bytes,
-    }
+    storage.kind.volume_bytes().filter(|_| spec.disk_bytes == 0).unwrap_or(spec.disk_bytes)
+}
+
+/// Returns the part of a volume of that size that its file system has. On a LUN the definition counts against the size,
+/// so that 10 GiB take ten extents.
+pub(super) fn file_system_bytes(storage: &Storage, size: u64) -> u64 {
+    if storage.kind.is_san() { size.saturating_sub(crate::Lun::DEFINITION_BYTES) } else { size }
 }

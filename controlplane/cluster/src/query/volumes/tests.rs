@@ -14,6 +14,7 @@ use crate::model::group::GroupMember;
 use crate::model::mirror::{CopyState, MirrorAsk, MirrorFinding};
 use crate::model::node::Role;
 use crate::model::report::{NodeReport, StorageFinding};
+use crate::model::storage::StorageKind;
 use crate::model::time::Span;
 use crate::planner::{self, Question};
 use crate::query::backups::steps;

@@ -224,6 +224,11 @@ impl State {
         if let Some(old) = self.persistent.storages.remove(name) {
             self.derived.hash.remove(Table::Storage, name, &old);
         }
+        backups::set(&mut self.persistent.luns, (Table::Lun, &mut self.derived.hash), name.clone(), None);
+    }
+
+    pub(crate) fn put_lun(&mut self, lun: crate::Lun) {
+        backups::set(&mut self.persistent.luns, (Table::Lun, &mut self.derived.hash), lun.storage.clone(), Some(lun));
     }
 
     pub(crate) fn put_network(&mut self, network: Network) {
@@ -341,6 +346,7 @@ impl Derived {
         notifications::hash_into(&persistent.notifications, hash);
         rebalancing_and_updates::hash_into(persistent, hash);
         persistent.mirrors.iter().for_each(|(key, mirror)| hash.add(Table::Mirror, key, mirror));
+        persistent.luns.iter().for_each(|(name, lun)| hash.add(Table::Lun, name, lun));
         persistent.join_tokens.iter().for_each(|(secret, token)| hash.add(Table::JoinToken, secret, token));
         if *persistent.authorities != Authorities::default() {
             hash.add(Table::Authorities, &(), &persistent.authorities);

@@ -53,6 +53,7 @@ pub(crate) fn agent_level(state: &State, spec: &ContainerSpec) -> u32 {
         (MOVING_IN, spec.networks.iter().any(is_unusual)),
         (BACKUPS, spec.backup.is_drill),
         (SITE, spec.networks.iter().any(|it| is_gateway(it) || !it.options.name_servers.is_empty())),
+        (level::SAN, state.lun(&spec.storage).is_some()),
         (VOLUMES, crate::query::volumes::volumes_of(state, crate::ContainerId(0), spec).next().is_some()),
     ]);
     spec.agent_level().max(own)
