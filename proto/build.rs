@@ -28,12 +28,13 @@ const PUBLIC: [&str; 23] = [
     "backups",
     "notifications",
 ];
-const WIRE: [&str; 15] = [
+const WIRE: [&str; 16] = [
     "model",
     "services",
     "disks",
     "backups",
     "volumes",
+    "san",
     "notifications",
     "shutdown",
     "site",

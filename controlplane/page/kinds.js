@@ -65,7 +65,7 @@ function serviceState({ directors, members }) {
 /** @type {Record<string, Tone>} */
 const DISK_TONES = { held: 'good', free: 'idle', failed: 'bad', blocked: 'bad' };
 
-const STORAGE_KINDS = /** @type {const} */ (['directory', 'local', 'loop', 'mirror', 'rbd']);
+const STORAGE_KINDS = /** @type {const} */ (['directory', 'local', 'loop', 'mirror', 'rbd', 'san']);
 
 /** @param {Api.Storage} it @returns {[string, Tone]} */
 function storageState({ name, nodesLost }) {
@@ -167,7 +167,7 @@ export const KINDS = {
     state: storageState,
     columns: {
       Kind: (it) => STORAGE_KINDS.find((name) => it[name]),
-      Path: (it) => (it.local ?? it.loop ?? it.directory ?? it.mirror)?.path,
+      Path: (it) => it.san?.device ?? (it.local ?? it.loop ?? it.directory ?? it.mirror)?.path,
       Pool: (it) => it.rbd?.pool,
       Containers: (it) => it.containers,
     },
@@ -178,14 +178,19 @@ export const KINDS = {
       ...checks.map(/** @returns {[string, Child]} */ (it) =>
         [it.remedy ? 'Warning' : 'Safety', prose(it.remedy ? `${it.measured}; ${it.remedy}` : it.measured)]),
     ],
-    cards: ({ findings, mirror, mirrors }) => [
+    cards: ({ findings, mirror, mirrors, lun }) => [
       ['Copies', mirror && mirrorTable(mirrors, 50)],
+      ['Paths', lun && table(['Node', 'Paths', 'Key'], lun.nodes.slice(0, 50)
+        .map((it) => [link('nodes', it.node), badge([`${it.pathsUp} of ${it.paths} up`, it.pathsUp < it.paths ? 'warn' : 'good']), it.key]))],
+      ['Volumes', lun && table(['Id', 'Container', 'Size', 'Holder'], lun.volumes.slice(0, 50)
+        .map((it) => [it.container, it.orphan ? 'not adopted' : link('containers', it.name), bytes(it.bytes), link('nodes', it.holder)]))],
       ['Status on each node', table(['Node', 'Free', 'Size', 'Sync latency', 'Fault'],
         [...findings].sort((one, other) => Number(one.usable) - Number(other.usable)).slice(0, 50)
           .map((it) => [link('nodes', it.node), bytes(it.bytesFree), bytes(it.bytesTotal), span(it.latencyMs), it.fault]))],
     ],
-    events: ['storage-registered', 'storage-marked', 'storage-lost', 'storage-back'],
-    spec: ({ name, directory, local, loop, mirror, rbd }) => ({ name, directory, local, loop, mirror, rbd }),
+    events: ['storage-registered', 'storage-marked', 'storage-lost', 'storage-back', 'san-key-revoked', 'san-key-gone',
+      'san-reservation-lost', 'san-labels-read', 'san-path-lost', 'san-path-back'],
+    spec: ({ name, directory, local, loop, mirror, rbd, san }) => ({ name, directory, local, loop, mirror, rbd, san }),
   }),
   networks: kind({
     one: 'network',

@@ -300,6 +300,7 @@ fn level_of(what: &agent_task::What) -> u32 {
         | agent_task::What::ReadLog(wire::ReadLog { since_ms: 1.., .. }) => cluster::level::REPAIRS,
         agent_task::What::Reboot(_) => proto::level::DRAINS,
         agent_task::What::TryTunnel(_) => cluster::level::TUNNELS,
+        agent_task::What::TryLun(_) => cluster::level::SAN,
         agent_task::What::CountServices(_) => proto::level::BALANCE,
         agent_task::What::SurveyAreas(_) | agent_task::What::DiscardAreas(_) => proto::level::CAPACITY,
         agent_task::What::RunInside(_) | agent_task::What::ReadLog(_) | agent_task::What::Measure(_) => {

@@ -69,6 +69,7 @@ fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
         .chain(persistent.updates.current.iter().map(|update| Record::Update((&**update).into())))
         .chain(persistent.updates.nodes.values().map(|update| Record::NodeUpdate((&**update).into())))
         .chain(persistent.mirrors.values().map(|mirror| Record::Mirror((&**mirror).into())))
+        .chain(persistent.luns.values().map(|lun| Record::Lun((&**lun).into())))
         .chain(persistent.leases.values().map(|lease| Record::Lease((&**lease).into())))
         .chain(persistent.deleted.values().map(|deleted| Record::Deleted((&**deleted).into())))
         .chain(persistent.accounts.values().map(|account| Record::Account((&**account).into())))
@@ -140,6 +141,7 @@ fn header(persistent: &PersistentState) -> wire::SnapshotHeader {
         leases: _,
         updates: _,
         mirrors: _,
+        luns: _,
         accounts: _,
         join_tokens: _,
         authorities: _,
@@ -318,6 +320,10 @@ impl Reader {
                 let mirror: cluster::Mirror = part("mirror", Some(mirror))?;
                 once(persistent.mirrors.insert((mirror.volume, mirror.storage.clone()), Arc::new(mirror)), "mirror")
             }
+            Record::Lun(lun) => {
+                let lun: cluster::Lun = part("lun", Some(lun))?;
+                once(persistent.luns.insert(lun.storage.clone(), Arc::new(lun)), "lun")
+            }
             Record::NotificationTarget(target) => {
                 let target: cluster::NotificationTarget = part("notification_target", Some(target))?;
                 let targets = &mut persistent.notifications.targets;
@@ -448,6 +454,7 @@ impl Reader {
             leases: Default::default(),
             updates: Default::default(),
             mirrors: Default::default(),
+            luns: Default::default(),
             accounts: Default::default(),
             join_tokens: Default::default(),
             authorities: Default::default(),

@@ -41,6 +41,10 @@ function rewrite(path, reply) {
     reply.verdict = { tone: findings[0]?.tone ?? 'good', headline: findings[0] ? `All containers run, but ${findings[0].title}` : 'Everything is well', findings };
   }
   if (path === '/v1/storages/mirrored') reply.storage.mirrors = mirrors;
+  if (path === '/v1/storages/san') {
+    const volumes = [{ container: 'c1', name: 'db', bytes: '1073741824', holder: 'node-1', orphan: '' }, { container: 'c9', name: '', bytes: '1073741824', holder: '', orphan: 'c4' }];
+    reply.storage.lun = { foreign: false, nodes: [{ node: 'node-1', paths: 2, pathsUp: 1, key: '0x51' }], volumes };
+  }
   if (path === '/v1/runs') reply.runs = runs;
   if (reply.container?.spec) reply.container.mirror = mirrors.find((it) => it.container === reply.container.spec.name);
   for (const disk of path.startsWith('/v1/disks') ? reply.disks ?? [reply.disk] : []) disk.mirror = mirrors.find((it) => it.disk === disk.name);
@@ -68,7 +72,8 @@ before(async () => {
   await cluster.ctl('storage', 'register', 'mirrored', '--mirror', join(cluster.folder, 'mirror'));
   // Only a manifest can keep the directory of the templates inside the practice cluster.
   const [file, config, path] = ['ceph.json', 'ceph.conf', 'rbd'].map((name) => join(cluster.folder, name));
-  writeFileSync(file, JSON.stringify({ storages: [{ name: 'ceph', rbd: { pool: 'tank', config, path } }] }));
+  const san = { device: join(cluster.folder, 'lun'), path: join(cluster.folder, 'san') };
+  writeFileSync(file, JSON.stringify({ storages: [{ name: 'ceph', rbd: { pool: 'tank', config, path } }, { name: 'san', san }] }));
   await cluster.ctl('apply', '-f', file);
   ({ page, faults } = await visit(browser, cluster.url()));
   await page.route(/\/v1\/(cluster:overview|storages|disks|runs|events\?|containers\/\w+\?)/, async (route) => {
@@ -87,7 +92,11 @@ test('storages show their kind and place, and their manifests would change nothi
   await go('storages');
   await row(/^mirrored usable mirror \/.*mirror 0/).waitFor();
   await row(/^ceph usable rbd tank 0/).waitFor();
-  for (const name of ['mirrored', 'ceph']) {
+  await row(/^san usable san \/.*lun 0/).waitFor();
+  await go('storages/san');
+  await row(/^node-1 1 of 2 up 0x51/).waitFor();
+  await row(/^c9 not adopted 1 GiB/).waitFor();
+  for (const name of ['mirrored', 'ceph', 'san']) {
     await go(`storages/${name}/manifest`);
     const [download] = await Promise.all([page.waitForEvent('download'), page.getByRole('button', { name: `Save ${name}.yaml` }).click()]);
     const file = join(cluster.folder, download.suggestedFilename());

@@ -40,7 +40,8 @@ pub(super) fn container_of(done: &Done) -> String {
         | Done::Registered(_)
         | Done::Service(_)
         | Done::Disk(_)
-        | Done::Volume(_) => String::new(),
+        | Done::Volume(_)
+        | Done::Lun => String::new(),
     }
 }
 

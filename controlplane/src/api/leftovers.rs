@@ -178,6 +178,11 @@ impl ReadableStorage {
         owner: Owner,
         containers: Vec<u64>,
     ) -> Result<(Arc<Node>, Vec<AreaFound>), Failure> {
+        if let (Some(lun), What::SurveyAreas(_), Some(node)) =
+            (self.state.lun(&self.storage.name), what(Default::default()), self.nodes.first())
+        {
+            return Ok((Arc::clone(node), volumes_on(lun, &containers)));
+        }
         let places = wire::AreaPlaces {
             storage: Some((&*self.storage).into()),
             containers,
@@ -210,8 +215,24 @@ impl ReadableStorage {
     }
 }
 
+/// Returns the volumes of `containers`, or all if that is empty. Only the log knows those that have no labels yet.
+fn volumes_on(lun: &cluster::Lun, containers: &[u64]) -> Vec<AreaFound> {
+    let found = |volume: &cluster::LunVolume| AreaFound {
+        container: volume.volume.0,
+        bytes: volume.extents.len() as u64 * cluster::Lun::EXTENT_BYTES,
+        // `storage discard --all` must not take what can still be adopted.
+        fault: volume.former.map(|_| "it belongs to another cluster".to_owned()).unwrap_or_default(),
+        ..AreaFound::default()
+    };
+    lun.volumes.iter().filter(|it| containers.is_empty() || containers.contains(&it.volume.0)).map(found).collect()
+}
+
 /// Whether `node` may be able to read `storage`. A node that has not checked yet counts.
 fn may_see(state: &State, node: &Node, storage: &Storage) -> bool {
+    // The LUN of another cluster can be read, although no container can use it.
+    if let Some(lun) = state.lun(&storage.name).filter(|lun| lun.phase != cluster::LunPhase::Ready) {
+        return lun.node(node.id).is_some();
+    }
     let found = state.node_report(node.id).and_then(|kept| kept.report.storages.get(&storage.name));
     found.is_none_or(|found| found.is_usable() || found.is_pool_full())
 }

@@ -13,6 +13,7 @@ pub(crate) mod networks;
 pub(crate) mod folders;
 mod waiting;
 mod tunnel_trial;
+mod lun_trial;
 mod uploads;
 pub(crate) mod services;
 pub(crate) mod disks;

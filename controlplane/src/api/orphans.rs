@@ -1,15 +1,18 @@
 //! Finds the volumes that other clusters have left on a storage. On a mirror it compares the copies of all nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use cluster::command::BackupCommand;
+use cluster::command::{BackupCommand, SanCommand};
 use cluster::query::volumes::adoption::{self, Doubt, FoundCopy};
-use cluster::{Command, ContainerId, Name, State, Storage};
+use cluster::query::volumes::san;
+use cluster::{Command, ContainerId, LunPhase, Name, State, Storage};
 use proto::convert::request;
 use proto::wire::task_report::Report;
 use proto::wire::{self, agent_task};
 use proto::{Problem, v1};
+use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::leftovers::ReadableStorage;
@@ -18,7 +21,14 @@ use crate::member::ActiveMember;
 use crate::rpc::error;
 use crate::rpc::gateway::Failure;
 
+/// Time limit for the takeover of a LUN. It covers the 60 s for a key whose removal the array has not confirmed.
+const LABELS_READ_WITHIN: Duration = Duration::from_secs(90);
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
+
 pub async fn find(active: Arc<ActiveMember>, asked: v1::FindOrphansRequest) -> Result<v1::FindOrphansReply, Failure> {
+    if asked.old_cluster_is_off && asked.after == 0 {
+        take_lun_over(&active, &asked.storage).await?;
+    }
     let state = active.handle.read().await?;
     let storage = request::storage(&state, "storage", &asked.storage).map_err(Problem::from)?;
     let mut answers = Vec::new();
@@ -36,12 +46,13 @@ pub async fn find(active: Arc<ActiveMember>, asked: v1::FindOrphansRequest) -> R
         active.handle.propose(None, skip).await?.outcome.map_err(|refusal| error::rejected(&refusal, None))?;
     }
     let last = |found: &wire::OrphansFound| {
-        found.definitions.keys().copied().chain(found.copies.iter().map(|it| it.volume)).max()
+        let volumes = found.copies.iter().map(|it| it.volume).chain(found.volumes.iter().map(|it| it.volume));
+        found.definitions.keys().copied().chain(volumes).max()
     };
     let next = answers.iter().filter(|(_, found)| found.more).filter_map(|(_, found)| last(found)).min();
     let (mut orphans, mut volumes) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
     for (node, found) in answers {
-        for (id, text) in found.definitions {
+        for (id, text) in found.definitions.into_iter().chain(on_lun(&state, storage, found.volumes)) {
             orphans.push(orphan(&node, id, &text)?);
         }
         // A later part has the other copies of the volumes after `next`.
@@ -55,6 +66,39 @@ pub async fn find(active: Arc<ActiveMember>, asked: v1::FindOrphansRequest) -> R
         orphans.extend(of_mirror(copies, &asked)?);
     }
     Ok(v1::FindOrphansReply { orphans, next: next.unwrap_or(0) })
+}
+
+/// Has the keys of other clusters removed from a LUN, and waits until its labels are read. Does nothing on other kinds.
+async fn take_lun_over(active: &ActiveMember, storage: &str) -> Result<(), Failure> {
+    let state = active.handle.read().await?;
+    let name = &request::storage(&state, "storage", storage).map_err(Problem::from)?.name;
+    if state.lun(name).is_none() {
+        return Ok(());
+    }
+    let take_over = Command::San(SanCommand::TakeOver { storage: name.clone() });
+    active.handle.propose(None, take_over).await?.outcome.map_err(|refusal| error::rejected(&refusal, None))?;
+    let deadline = Instant::now() + LABELS_READ_WITHIN;
+    while active.handle.read().await?.lun(name).is_some_and(|lun| lun.phase != LunPhase::Ready) {
+        if Instant::now() >= deadline {
+            let text = format!("no node has read the labels of storage {name} yet");
+            let hint = format!("`quoratectl storage show {name}` says why; then repeat the command");
+            return Err(Problem::new(Code::FailedPrecondition, "storage-failed", text).hint(hint).into());
+        }
+        sleep(LOOK_AGAIN).await;
+    }
+    Ok(())
+}
+
+/// Returns the definitions of the volumes that can be adopted, by their old ids.
+fn on_lun(state: &State, storage: &Storage, mut volumes: Vec<wire::DescribedVolume>) -> BTreeMap<u64, String> {
+    let Some(lun) = state.lun(&storage.name) else { return BTreeMap::new() };
+    // The log also knows the orphans that this cluster has made itself, in a part of its log that is lost.
+    let is_surveyed = lun.phase == LunPhase::Ready && !san::is_foreign(state, lun);
+    let serials: BTreeSet<u64> = san::orphans(state, lun).map(|it| it.serial).collect();
+    volumes.retain(|it| if is_surveyed { serials.contains(&it.serial) } else { !it.is_own });
+    // Of two with one id, the later in this order is adopted first.
+    volumes.sort_by_key(|it| it.serial);
+    volumes.into_iter().map(|it| (it.volume, it.definition)).collect()
 }
 
 /// Returns the names of the nodes to ask, where `""` stands for any.

@@ -17,7 +17,7 @@ use proto::{Problem, methods, v1};
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
 
-use super::{change, leftovers, manifests, tunnel_trial};
+use super::{change, leftovers, lun_trial, manifests, tunnel_trial};
 use crate::agents::tasks;
 use crate::member::ActiveMember;
 use crate::rpc::gateway::{Gateway, sight};
@@ -40,6 +40,7 @@ impl StorageService for Storages {
     async fn register(&self, call: Request<v1::RegisterStorageRequest>) -> Result<Response<v1::Change>, Status> {
         let tried = async |active: Arc<ActiveMember>, request: v1::RegisterStorageRequest| {
             probed(Arc::clone(&active), request.clone()).await?;
+            lun_trial::before(&active, &request).await?;
             let tries_new_storage = request.probe;
             tunnel_trial::before(&active, request, tries_new_storage).await
         };
@@ -82,7 +83,8 @@ impl StorageService for Storages {
                 let mirrors = state.mirrors().filter(|mirror| mirror.storage == storage.name);
                 let sight = sight(&active.handle);
                 let mirrors = mirrors.map(|mirror| view::mirror(state, mirror, &|node| sight(node).suspect)).collect();
-                let storage = v1::Storage { findings, checks, mirrors, ..view::storage(state, storage) };
+                let lun = state.lun(&storage.name).map(|lun| view::lun(state, lun));
+                let storage = v1::Storage { findings, checks, mirrors, lun, ..view::storage(state, storage) };
                 Ok(v1::GetStorageReply { storage: Some(storage), revision: state.revision().0, no_majority: None })
             })
             .await

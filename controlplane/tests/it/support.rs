@@ -225,7 +225,7 @@ pub async fn furnish(contact: &TestMember, name: &str) -> String {
     TemplateServiceClient::new(contact.channel()).register(request).await.expect("a template");
     let kind = v1::storage::Kind::Directory(v1::DirectoryStorage { path: "/srv/shared".into() });
     let storage = v1::Storage { name: "shared".into(), kind: Some(kind), ..v1::Storage::default() };
-    let request = v1::RegisterStorageRequest { request_id: id(), storage: Some(storage), probe: false };
+    let request = v1::RegisterStorageRequest { request_id: id(), storage: Some(storage), ..Default::default() };
     StorageServiceClient::new(contact.channel()).register(request).await.expect("a storage");
     let created = contact.containers().create(create(name)).await.expect("a container").into_inner();
     created.container

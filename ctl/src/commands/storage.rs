@@ -29,15 +29,20 @@ pub enum Storage {
     /// Registers a storage, and waits until every node that is up has checked it
     ///
     /// Without --encrypt, a new mirror is encrypted if its nodes can reach each other's UDP port 7443. Otherwise it is
-    /// added unencrypted, with a note.
+    /// added unencrypted, with a note. With --device, two nodes first prove that the array can fence each of them. An
+    /// empty LUN is formatted then; one with the containers of another cluster is left for `storage adopt`.
     #[command(after_help = "Examples:\n  quoratectl storage add mirrored --mirror /var/lib/quorate/mirror\n  \
-                            quoratectl storage add ceph --rbd containers\n  quoratectl storage add shared --loop /mnt/nfs")]
+                            quoratectl storage add ceph --rbd containers\n  quoratectl storage add shared --loop /mnt/nfs\n  \
+                            quoratectl storage add san --device /dev/disk/by-id/wwn-0x6001405a0e6f4c21b7d3a9e5f8c1d2b4")]
     #[command(visible_alias = "create")]
     Add {
         /// Name of the storage
         name: String,
         #[command(flatten)]
         place: StorageOptions,
+        /// With --device: format the LUN although it holds data, which is lost permanently
+        #[arg(long, requires = "device", conflicts_with_all = ["directory", "local", "images", "mirror", "rbd"])]
+        format: bool,
     },
     /// Shows a storage, and what each node reports about it
     Show {
@@ -140,7 +145,7 @@ pub enum Storage {
 pub struct StorageOptions {
     #[command(flatten)]
     folder: Folder,
-    /// With --loop, --mirror or --rbd: default size of a container's data [default: 10GiB]
+    /// With --loop, --mirror, --rbd or --device: default size of a container's data [default: 10GiB]
     #[arg(long, value_name = "SIZE", value_parser = args::bytes, conflicts_with_all = ["directory", "local"])]
     size: Option<u64>,
     /// With --loop: turn on ext4's multi-mount protection as well; failover from a node that died takes about 45 s
@@ -185,12 +190,15 @@ struct Folder {
     /// Pool of Ceph; each container is an image there. Needs ceph-common
     #[arg(long, value_name = "POOL")]
     rbd: Option<String>,
+    /// LUN of a disk array that every node has at this path, best in /dev/disk/by-id; it holds many containers
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["multi_mount_protection", "first_port", "replace_after", "encrypt", "ceph_user", "ceph_config"])]
+    device: Option<String>,
 }
 
 impl StorageOptions {
     fn storage(self, name: &str) -> v1::Storage {
         let StorageOptions {
-            folder: Folder { directory, local, images, mirror, rbd },
+            folder: Folder { directory, local, images, mirror, rbd, device },
             size,
             multi_mount_protection,
             ..
@@ -206,7 +214,9 @@ impl StorageOptions {
         });
         let images = images.map(|path| Kind::Loop(v1::LoopStorage { path, size_bytes, multi_mount_protection }));
         let directory = directory.map(|path| Kind::Directory(v1::DirectoryStorage { path }));
-        let kind = directory.or(local.map(|path| Kind::Local(v1::LocalStorage { path }))).or(images).or(mirror).or(rbd);
+        let local = local.map(|path| Kind::Local(v1::LocalStorage { path }));
+        let san = device.map(|device| Kind::San(v1::SanStorage { device, size_bytes, path: String::new() }));
+        let kind = directory.or(local).or(images).or(mirror).or(rbd).or(san);
         let settings = self.encrypt.map(|it| v1::StorageSettings { encrypt: Some(it), ..Default::default() });
         v1::Storage { name: name.to_owned(), kind, settings, ..v1::Storage::default() }
     }
@@ -229,11 +239,11 @@ fn interval(text: &str) -> Result<u64, String> {
 pub async fn run(session: &Session, command: Storage) -> Result<()> {
     match command {
         Storage::Register { name, place } => {
-            let change = register(session, place.storage(&name), false).await?;
+            let change = register(session, place.storage(&name), Default::default()).await?;
             session.print_change(&change, &format!("storage {name} is registered"));
             Ok(())
         }
-        Storage::Add { name, place } => add(session, &name, place).await,
+        Storage::Add { name, place, format } => add(session, &name, place, format).await,
         Storage::Set { name, sync_rate, verify_every, replace_after, overcommit, encrypt, network, wait } => {
             let settings = v1::StorageSettings {
                 sync_rate_bytes: sync_rate,
@@ -362,17 +372,24 @@ fn left(leftovers: &[v1::Leftover], more: bool) -> String {
     if more { format!("{table}\nand more; discard these to see them") } else { table }
 }
 
-async fn register(session: &Session, storage: v1::Storage, probe: bool) -> Result<v1::Change> {
+/// `options` is the request without its storage.
+async fn register(session: &Session, storage: v1::Storage, options: v1::RegisterStorageRequest) -> Result<v1::Change> {
     let (name, wanted) = (storage.name.clone(), storage.settings.as_ref().map(Encryption::of).unwrap_or_default());
-    let request = v1::RegisterStorageRequest { storage: Some(storage), probe, ..v1::RegisterStorageRequest::default() };
-    wanted.order(session, &name, request, &format!("register storage {name}")).await
+    let (is_lun, doing) = (matches!(storage.kind, Some(Kind::San(_))), format!("register storage {name}"));
+    let request = v1::RegisterStorageRequest { storage: Some(storage), ..options };
+    if is_lun {
+        // The nodes try the fence meanwhile.
+        return session.client.ask_slowly(request).await.context(doing);
+    }
+    wanted.order(session, &name, request, &doing).await
 }
 
 /// The cluster refuses a storage that no node can use. If only some can use it, it is registered, and this errs with
 /// their names.
-async fn add(session: &Session, name: &str, place: StorageOptions) -> Result<()> {
+async fn add(session: &Session, name: &str, place: StorageOptions, format: bool) -> Result<()> {
     let chooses_encryption = place.folder.mirror.is_some() && place.encrypt.is_none();
-    let change = register(session, place.storage(name), true).await?;
+    let options = v1::RegisterStorageRequest { probe: true, format, ..Default::default() };
+    let change = register(session, place.storage(name), options).await?;
     let awaited = Awaited {
         what: format!("waiting until every node has checked storage {name}"),
         next: format!("`quoratectl storage show {name}` shows which nodes have; nodes that are not up do not matter"),
@@ -397,6 +414,12 @@ async fn add(session: &Session, name: &str, place: StorageOptions) -> Result<()>
         tried = encryption::turn_on_if_possible(session, tried).await;
     }
     session.print("Storage", &tried, || shown(&tried));
+    if tried.lun.as_ref().is_some_and(|lun| lun.foreign) {
+        eprintln!(
+            "note: the LUN belongs to another cluster; `quoratectl storage adopt {name} --plan` lists its containers"
+        );
+        return Ok(());
+    }
     let lost: Vec<&str> =
         tried.findings.iter().filter(|found| !found.usable).map(|found| found.node.as_str()).collect();
     if !lost.is_empty() {
@@ -440,7 +463,8 @@ fn shown(storage: &v1::Storage) -> String {
         Some(
             Kind::Loop(v1::LoopStorage { size_bytes, .. })
             | Kind::Mirror(v1::MirrorStorage { size_bytes, .. })
-            | Kind::Rbd(v1::RbdStorage { size_bytes, .. }),
+            | Kind::Rbd(v1::RbdStorage { size_bytes, .. })
+            | Kind::San(v1::SanStorage { size_bytes, .. }),
         ) => format!("{} for each container that names no other size", memory(*size_bytes)),
         _ => String::new(),
     };
@@ -464,8 +488,10 @@ fn shown(storage: &v1::Storage) -> String {
             )
         }
         Some(Kind::Rbd(it)) => format!("client.{} with {}; templates in {}", it.user, it.config, it.path),
+        Some(Kind::San(it)) => format!("templates in {}", it.path),
         _ => String::new(),
     };
+    let lun = storage.lun.clone().unwrap_or_default();
     let mirror = |it: &v1::Mirror| {
         format!("{} (port {}): {}", name_of(it), it.port, copies::listed(Some(it)).replace('\n', "; "))
     };
@@ -485,10 +511,27 @@ fn shown(storage: &v1::Storage) -> String {
         ("failover", failover),
         ("safety", storage.checks.iter().map(advice).collect::<Vec<_>>().join("\n")),
         ("nodes", if nodes.is_empty() { "none has reported yet".to_owned() } else { nodes.join("\n") }),
+        ("paths", lun.nodes.iter().map(paths_of).collect::<Vec<_>>().join("\n")),
+        ("volumes", lun.volumes.iter().map(volume_on_lun).collect::<Vec<_>>().join("\n")),
         ("copies", storage.mirrors.iter().map(mirror).collect::<Vec<_>>().join("\n")),
         ("verified", storage.mirrors.iter().map(copies::verified).collect::<Vec<_>>().join("\n")),
         ("since revision", storage.registered_revision.to_string()),
     ])
+}
+
+fn paths_of(v1::LunNode { node, paths, paths_up, key }: &v1::LunNode) -> String {
+    let key = if key.is_empty() { "no key".to_owned() } else { format!("key {key}") };
+    format!("{node}: {paths_up} of {paths} up, {key}")
+}
+
+fn volume_on_lun(v1::LunVolume { container, name, bytes, holder, orphan }: &v1::LunVolume) -> String {
+    let owner = match (name.as_str(), orphan.as_str()) {
+        ("", "") => "deleted".to_owned(),
+        ("", orphan) => format!("found as {orphan}, not adopted"),
+        (name, _) => name.to_owned(),
+    };
+    let holder = if holder.is_empty() { String::new() } else { format!(", held by {holder}") };
+    format!("{container} ({owner}): {}{holder}", memory(*bytes))
 }
 
 #[cfg(test)]
@@ -508,6 +551,7 @@ mod tests {
             kind: Some(Kind::Local(v1::LocalStorage { path: "/srv/disks".into() })),
             registered_revision: 7,
             mirrors: Vec::new(),
+            lun: None,
             settings: None,
             containers: 3,
             nodes_usable: 1,

@@ -61,6 +61,7 @@ pub fn place(storage: &v1::Storage) -> (&str, &str) {
         Some(Kind::Loop(images)) => ("loop", &images.path),
         Some(Kind::Mirror(mirror)) => ("mirror", &mirror.path),
         Some(Kind::Rbd(rbd)) => ("rbd", &rbd.pool),
+        Some(Kind::San(san)) => ("san", &san.device),
         None => ("-", "-"),
     }
 }

@@ -137,6 +137,7 @@ same_oneof! {
         ClassChanged { incarnation, class, reason } in wire::ClassChanged as "class_changed",
         Holding { incarnation, revision, missing } in wire::Holding,
         Mirrors { incarnation, findings } in wire::NodeMirrors,
+        Lun { incarnation, report } in wire::NodeLun as "lun",
         Finds { incarnation, report } in wire::NodeFinds as "finds",
     }
     write {
@@ -220,7 +221,7 @@ impl TryFrom<wire::ToAgent> for ToAgent {
 
 same_fields! {
     DesiredItem = wire::DesiredItem { container, epoch, on_quorum_loss, wanted, spec }
-    Watch = wire::Watch { storages, templates with unindexed, networks, nodes, devices, takeovers_fence, volumes, kill_paused_after: kill_paused_after_ns, reports_ready, recheck, folders }
+    Watch = wire::Watch { storages, templates with unindexed, networks, nodes, devices, takeovers_fence, volumes, luns, kill_paused_after: kill_paused_after_ns, reports_ready, recheck, folders }
 }
 
 field_types! {

@@ -131,6 +131,7 @@ same_oneof! {
         Network(command),
         Power(command),
         Site(command),
+        San(command),
         Repair(command),
         Externals(command),
         Notification(command),

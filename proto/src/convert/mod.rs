@@ -25,6 +25,7 @@ mod service;
 mod disk;
 mod backup;
 mod volume;
+mod san;
 pub mod notification;
 mod node;
 mod object;

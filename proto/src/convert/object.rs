@@ -83,6 +83,7 @@ same_oneof! {
         Loop { path, bytes, protected } in wire::LoopStorage,
         Mirror { path, bytes, first_port, replace_after: replace_after_ns } in wire::MirrorStorage,
         Rbd { path, bytes, pool, user, config } in wire::RbdStorage,
+        San { path, bytes, device } in wire::SanStorage,
     }
 }
 

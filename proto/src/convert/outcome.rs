@@ -23,6 +23,7 @@ same_oneof! {
         Service(id),
         Disk(id),
         Volume(id),
+        Lun,
     }
 }
 

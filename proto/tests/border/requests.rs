@@ -107,7 +107,7 @@ fn every_refusal_names_its_field() {
                     kind: Some(v1::storage::Kind::Directory(v1::DirectoryStorage { path: "srv".into() })),
                     ..Default::default()
                 }),
-                probe: false,
+                ..Default::default()
             }),
             Fault::Invalid,
             "storage.directory.path",

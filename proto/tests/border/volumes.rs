@@ -1,4 +1,4 @@
-//! Mirrors and Ceph in the log, in snapshots and in orders.
+//! Mirrors, Ceph and a SAN in the log, in snapshots and in orders.
 
 use std::sync::Arc;
 
@@ -30,10 +30,22 @@ fn snapshot_holds_mirrors() {
 }
 
 #[test]
+fn snapshot_holds_luns() {
+    for phase in [LunPhase::Surveying, LunPhase::TakingOver, LunPhase::Ready] {
+        let mut persistent = samples::state().persistent().clone();
+        persistent.feature_level = level::SAN;
+        persistent.luns.insert(name("san"), Arc::new(samples::san::lun(phase)));
+        let state = State::restore(persistent);
+        let read = snapshot::decode(&snapshot::encode(&state).flatten().collect::<Vec<u8>>()).expect("whole");
+        assert_eq!(read.persistent(), state.persistent());
+    }
+}
+
+#[test]
 fn order_holds_the_volumes_of_its_node() {
     let desired = |said| if let ToAgent::Desired(set) = said { Some(set) } else { None };
     let set = samples::to_agent().into_iter().find_map(desired).expect("there is a desired set");
-    let watch = Arc::new(Watch { volumes: vec![watched()], ..(*set.watch).clone() });
+    let watch = Arc::new(Watch { volumes: vec![watched()], luns: vec![samples::san::order()], ..(*set.watch).clone() });
     let order = ToAgent::Desired(Arc::new(DesiredSet { watch, ..(*set).clone() }));
     assert_eq!(ToAgent::try_from(wire::ToAgent::from(&order)).expect("reads"), order);
 }

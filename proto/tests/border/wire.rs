@@ -397,6 +397,7 @@ fn entries_and_snapshots_ask_for_no_higher_level_than_they_need() {
     for (name, mut entry) in samples::entries() {
         let since = match entry.command {
             _ if name.starts_with("mirror_encryption") => cluster::level::TUNNELS,
+            _ if name.starts_with("san") => cluster::level::SAN,
             _ if name.starts_with("mirror_disk") => cluster::level::WAYS_BACK,
             _ if name.starts_with("site_change") || (5..=8).any(|number| name == format!("network.{number}")) => {
                 cluster::level::SITE

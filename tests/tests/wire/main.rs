@@ -346,7 +346,7 @@ kinds! {
     from_agent::Message {
         Hello => "hello", Serves => "serves", Mirrors => "mirrors", Register => "register", Report => "report", Ended => "ended", TermsInForce => "terms_in_force",
         Holding => "holding", Finds => "finds", ClassChanged => "class_changed", Task => "task", ShuttingDown => "shutting_down",
-        Disks => "disks", WallUnixMs => "wall_unix_ms",
+        Disks => "disks", Lun => "lun", WallUnixMs => "wall_unix_ms",
     }
     to_agent::Message {
         Welcome => "welcome", Registered => "registered", NotRegistered => "not_registered", Desired => "desired",

@@ -127,7 +127,7 @@ pub(super) async fn make(session: &Session, what: What, desired: i32, restart: b
     let request_id = String::new();
     match what {
         What::Storage(storage) => {
-            let request = v1::RegisterStorageRequest { request_id, storage: Some(storage), probe: false };
+            let request = v1::RegisterStorageRequest { request_id, storage: Some(storage), ..Default::default() };
             // The nodes may have to try a tunnel.
             session.client.ask_slowly(request).await.map(|it| it.revision)
         }

@@ -235,7 +235,11 @@ fn notes(source: &Source, plan: &ClusterPlan<'_>) -> Vec<String> {
 fn needs(source: &Source, plan: &ClusterPlan<'_>, asked: &RestoreCluster) -> Vec<String> {
     let storage = |it: &v1::Storage| {
         let (kind, place) = storage_facts::place(it);
-        let what = if kind == "rbd" { "Ceph pool" } else { "directory" };
+        let what = match kind {
+            "rbd" => "Ceph pool",
+            "san" => "LUN",
+            _ => "directory",
+        };
         format!("storage {} needs the {what} {place} on the nodes, unless --storage names another", it.name)
     };
     let disk = |it: &Planned<'_>| match it.backup {

@@ -175,6 +175,7 @@ async fn size_in_force(session: &Session, container: &v1::Container) -> Result<u
             match session.client.ask(request).await.context("read its storage")?.storage.and_then(|it| it.kind) {
                 Some(Kind::Loop(it)) => it.size_bytes,
                 Some(Kind::Rbd(it)) => it.size_bytes,
+                Some(Kind::San(it)) => it.size_bytes,
                 _ => 0,
             }
         }

@@ -480,8 +480,11 @@ impl Playground {
             kind: Some(v1::storage::Kind::Directory(v1::DirectoryStorage { path })),
             ..v1::Storage::default()
         };
-        let request =
-            v1::RegisterStorageRequest { request_id: client.request_id(), storage: Some(storage), probe: false };
+        let request = v1::RegisterStorageRequest {
+            request_id: client.request_id(),
+            storage: Some(storage),
+            ..Default::default()
+        };
         client.ask(request).await.context("register the storage")?;
         let template = v1::Template {
             name: TEMPLATE.into(),

@@ -78,7 +78,7 @@ pub struct Options {
     /// Allow file systems in user space, such as sshfs; needs the privileges of a system
     #[arg(long)]
     fuse: bool,
-    /// Size of its data on a storage of kind loop, mirror or rbd, or of a system on NFS, for example 20GiB; it can grow
+    /// Size of its data on a storage of kind loop, mirror, rbd or san, or of a system on NFS, for example 20GiB; it can grow
     /// later, not shrink [default: from the storage; 10GiB on NFS]
     #[arg(long, value_name = "SIZE", value_parser = args::bytes)]
     disk: Option<u64>,

@@ -67,10 +67,11 @@ pub async fn run(session: &Session, wanted: Sync) -> Result<()> {
 /// Copies a new template to every node of a mirror or a Ceph pool, so that the first container can start on any of them.
 /// The cluster makes up for a copy that fails here when a container needs it.
 pub(super) async fn spread(session: &Session, template: Option<&v1::Template>, storage: &str) {
-    use v1::storage::Kind::{Mirror, Rbd};
+    use v1::storage::Kind::{Mirror, Rbd, San};
     let Some(name) = template.map(|template| template.name.clone()) else { return };
     let found = session.client.ask(v1::GetStorageRequest { storage: storage.to_owned(), ..Default::default() }).await;
-    let Some(v1::Storage { kind: Some(Mirror(_) | Rbd(_)), findings, .. }) = found.ok().and_then(|reply| reply.storage)
+    let Some(v1::Storage { kind: Some(Mirror(_) | Rbd(_) | San(_)), findings, .. }) =
+        found.ok().and_then(|reply| reply.storage)
     else {
         return;
     };

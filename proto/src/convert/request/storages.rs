@@ -12,7 +12,7 @@ use cluster::{
 use crate::convert::{ConvertError, Result, name, required};
 use crate::v1;
 
-/// Defaults of the kinds mirror and rbd. The ports lie between those that DRBD is usually given and the kernel's own.
+/// Defaults of the kinds with block devices. The ports lie between those that DRBD is usually given and the kernel's own.
 const VOLUME_BYTES: u64 = 10 << 30;
 const FIRST_PORT: u32 = 20_000;
 const REPLACE_AFTER_MS: u64 = 30 * 60 * 1_000;
@@ -44,6 +44,11 @@ pub(super) fn register(storage: v1::Storage, state: &State) -> Result<Command> {
             pool: pool.into(),
             user: or(user.strip_prefix("client.").unwrap_or(&user), "quorate").into(),
             config: own_path("rbd.config", &or(config, "/etc/ceph/ceph.conf".to_owned()))?,
+        },
+        v1::storage::Kind::San(v1::SanStorage { device, size_bytes, path }) => StorageKind::San {
+            path: own_path("san.path", &or(path, format!("/var/lib/quorate/san/{name}")))?,
+            bytes: or(size_bytes, VOLUME_BYTES),
+            device: own_path("san.device", device.trim())?,
         },
     };
     let same = |other: &&Arc<cluster::Storage>| other.name != name && other.kind.folder() == kind.folder();

@@ -32,7 +32,7 @@ pub use jobs::replaced_files;
 pub use networks::{affected, network};
 pub use services::service;
 pub use storages::{
-    containers_bound, mirror, node_report, storage, storage_finding, storage_findings, storage_outages,
+    containers_bound, lun, mirror, node_report, storage, storage_finding, storage_findings, storage_outages,
 };
 
 /// What the leader knows of a node beyond the state.

@@ -173,7 +173,11 @@ pub fn storage_outages(state: &State) -> impl Iterator<Item = cluster::Alarm> {
         let (name, (node, finding)) = (&storage.name, seen_by(state, &storage.name).next()?);
         seen_by(state, name).all(|(_, finding)| !finding.is_usable() && !finding.is_pool_full()).then(|| {
             let (node, fault) = (&node.name, &finding.fault);
-            let suspect = if storage.kind.is_mirror() { "the nodes" } else { "its server" };
+            let suspect = match storage.kind {
+                StorageKind::Mirror { .. } => "the nodes",
+                StorageKind::San { .. } => "its array",
+                _ => "its server",
+            };
             let text =
                 cluster::AlarmText::new(format!("no node can use storage {name}, and its containers wait for it"))
                     .then(format!("check {suspect}"))
@@ -230,6 +234,11 @@ pub fn storage(state: &State, storage: &Storage) -> v1::Storage {
             config: config.to_string(),
             path: path.to_string(),
         }),
+        StorageKind::San { path, bytes, device } => v1::storage::Kind::San(v1::SanStorage {
+            device: device.to_string(),
+            size_bytes: *bytes,
+            path: path.to_string(),
+        }),
     };
     let (mut usable, mut lost) = (0, 0);
     for (_, found) in seen_by(state, name) {
@@ -245,7 +254,34 @@ pub fn storage(state: &State, storage: &Storage) -> v1::Storage {
         findings: Vec::new(),
         checks: Vec::new(),
         mirrors: Vec::new(),
+        lun: None,
         settings: Some(settings).filter(|it| *it != v1::StorageSettings::default()),
+    }
+}
+
+pub fn lun(state: &State, lun: &cluster::Lun) -> v1::Lun {
+    let node = |view: &cluster::LunNode| v1::LunNode {
+        node: state.node_name(view.node),
+        paths: view.paths,
+        paths_up: view.paths_up,
+        key: lun.live_key_of(view.node).map(|key| format!("{key:#x}")).unwrap_or_default(),
+    };
+    let volume = |volume: &cluster::LunVolume| {
+        let id = cluster::ContainerId(volume.volume.0);
+        let (container, holder) = (state.container(id), volume.hold.and_then(|hold| lun.key(hold.key)?.node));
+        let former = volume.former.filter(|_| container.is_none());
+        v1::LunVolume {
+            container: id.to_string(),
+            name: container.map(|it| it.spec.name.to_string()).unwrap_or_default(),
+            bytes: volume.extents.len() as u64 * cluster::Lun::EXTENT_BYTES,
+            holder: holder.map(|node| state.node_name(node)).unwrap_or_default(),
+            orphan: former.map(|it| cluster::ContainerId(it.0).to_string()).unwrap_or_default(),
+        }
+    };
+    v1::Lun {
+        foreign: volumes::san::is_foreign(state, lun),
+        nodes: lun.nodes.iter().map(node).collect(),
+        volumes: lun.volumes.iter().map(volume).collect(),
     }
 }
 

@@ -14,6 +14,7 @@ mod repairs;
 pub mod catalogue_and_folders;
 pub mod volumes;
 pub mod disks;
+pub mod san;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -407,6 +408,7 @@ pub fn commands() -> Vec<(String, Command)> {
         ("configure_storage", volumes::configurations()),
         ("mirror_disk", volumes::disk_commands()),
         ("mirror_encryption", volumes::encryption_commands()),
+        ("san", san::commands()),
         ("notification", notifications::commands()),
         ("rebalance", updates::rebalancing()),
         ("update", updates::commands()),

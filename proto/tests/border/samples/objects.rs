@@ -185,6 +185,7 @@ pub fn state() -> State {
         backups: Default::default(),
         notifications: Default::default(),
         mirrors: Default::default(),
+        luns: Default::default(),
         deleted: Default::default(),
         leases: Default::default(),
         next_member: 5,

@@ -44,6 +44,7 @@ impl Target {
             Kind::Loop(storage) => storage.size_bytes,
             Kind::Mirror(storage) => storage.size_bytes,
             Kind::Rbd(storage) => storage.size_bytes,
+            Kind::San(storage) => storage.size_bytes,
         };
         Some(if spec.disk_bytes == 0 { usual } else { spec.disk_bytes })
     }
