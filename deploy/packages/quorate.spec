@@ -11,7 +11,7 @@ Release: 1
 Summary: Cluster manager for system containers
 License: Apache-2.0
 Recommends: (crun or runc), criu >= 3.19, busybox, curl, ca-certificates, e2fsprogs, lxcfs, nftables, restic >= 0.17.1, rsync, tar, zstd
-Suggests: ceph-common, (drbd-utils or drbd84-utils)
+Suggests: ceph-common, device-mapper-multipath, iscsi-initiator-utils, (drbd-utils or drbd84-utils)
 
 # The programs are finished, and may be of another architecture.
 %global debug_package %{nil}

@@ -186,6 +186,7 @@ impl Agent {
                 self.outages.frozen = frozen;
                 self.outages.hung = hung;
             }
+            Input::Lun(report) => drop(self.findings.luns.insert(report.storage.clone(), report)),
             Input::Leave => self.ask_to_leave(now),
         }
     }

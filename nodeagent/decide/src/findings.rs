@@ -2,10 +2,11 @@
 //! report goes out at once, but no sooner than [`PACE`] after the previous sending. Every new session gets the full
 //! report. The report is also repeated, because any message may be lost.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster::agent::{ToLeader, Watch};
-use cluster::{Incarnation, MirrorCopy, MirrorFinding, Moment, NodeReport, Span};
+use cluster::{Incarnation, LunReport, MirrorCopy, MirrorFinding, Moment, Name, NodeReport, Span};
 
 use crate::agent::Agent;
 use crate::interface::Effect;
@@ -20,6 +21,8 @@ pub(crate) struct Findings {
     watch: Option<Arc<Watch>>,
     /// Reports about mirrors that are yet to be sent.
     pub mirrors: Vec<MirrorFinding>,
+    /// The newest report about each LUN, until it is sent.
+    pub luns: BTreeMap<Name, Arc<LunReport>>,
     /// `None` until the first finding.
     report: Option<Arc<NodeReport>>,
     /// When the report is sent next.
@@ -104,6 +107,12 @@ impl Agent {
         findings.retain(|finding| self.findings.is_news(finding, incarnation));
         if !findings.is_empty() {
             self.out.push(Effect::ToLeader(ToLeader::Mirrors { incarnation, findings }));
+        }
+    }
+
+    pub(crate) fn tell_luns(&mut self) {
+        for report in std::mem::take(&mut self.findings.luns).into_values() {
+            self.out.push(Effect::ToLeader(ToLeader::Lun { incarnation: self.journal.incarnation, report }));
         }
     }
 

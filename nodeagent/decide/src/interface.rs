@@ -88,6 +88,8 @@ pub enum Input {
         /// The epochs with a device that hangs for good, each with that device's storage.
         hung: BTreeMap<(ContainerId, Epoch), Name>,
     },
+    /// The state of one LUN on this node. It comes again every second, and with every change.
+    Lun(Arc<cluster::LunReport>),
     /// The state of a director or a member that `Effect::Balance` has ordered.
     Balanced {
         service: cluster::ServiceId,

@@ -68,6 +68,7 @@ impl Agent {
                 self.tell_services(now);
                 self.tell_disks(now);
                 self.tell_mirrors();
+                self.tell_luns();
             }
             AgentPhase::Ending(_) => self.tell_class(now),
             AgentPhase::Registering { repeat_at, .. } if repeat_at <= now => self.register(now),

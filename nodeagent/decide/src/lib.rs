@@ -16,6 +16,7 @@ pub mod gauges;
 pub mod trims;
 pub mod tunnel;
 pub mod holders;
+pub mod san;
 pub mod fence;
 pub mod lease;
 pub mod guard_model;

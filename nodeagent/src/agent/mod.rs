@@ -261,6 +261,8 @@ impl AgentLoop {
         let disks = Disks::new(containers.clone(), inputs.clone());
         exits::follow(&containers, &work, guarding.link()).map_err(start_error("start a thread"))?;
         containers.keep_mirrors(config.mirror_address, inputs.clone()).map_err(start_error("start a thread"))?;
+        let for_luns = inputs.clone();
+        containers.storages().report_luns(move |input| for_luns.send(input).is_ok());
         let own_address = containers.mirror_address(config.mirror_address);
         let tunnel = Arc::new(Tunnel::new(identity.cluster, identity.node, &config.run_dir, own_address));
         let (driven, kept) = (containers.clone(), containers.clone());

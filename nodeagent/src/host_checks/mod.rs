@@ -128,8 +128,8 @@ impl HostChecks {
         if let Some(held) = &mut self.findings.report.lock().unwrap_or_else(PoisonError::into_inner).held {
             held.watch(watch.clone());
         }
-        // No check reads the volumes, which change with every step of a mirror.
-        let watch = Watch { volumes: Default::default(), ..Watch::clone(&watch) };
+        // No check reads these, which change with every step of a mirror and with every grant.
+        let watch = Watch { volumes: Default::default(), luns: Default::default(), ..Watch::clone(&watch) };
         if **self.watch.borrow() != watch {
             self.watch.send_replace(Arc::new(watch));
         }

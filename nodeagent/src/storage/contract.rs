@@ -66,7 +66,7 @@ fn next_kind(kind: &StorageKind) -> Option<StorageKind> {
         StorageKind::Loop { path, .. } => {
             Some(StorageKind::Rbd { path, bytes: BYTES, pool: FILES.into(), user: "".into(), config: "".into() })
         }
-        StorageKind::Rbd { .. } | StorageKind::Mirror { .. } => None,
+        StorageKind::Rbd { .. } | StorageKind::Mirror { .. } | StorageKind::San { .. } => None,
     }
 }
 
@@ -101,7 +101,7 @@ impl Engine for Files {
         file.set_len(bytes.max(file.metadata()?.len()))?;
         let (open, device) = loop_device::device_of(&file)?;
         OPEN.lock().expect("no panic").insert(self.file(volume), open);
-        Ok(Opened { device, turn, writes_through: false })
+        Ok(Opened { device, turn, ..Opened::default() })
     }
 
     fn renew(&self, _: VolumeId, opened: &mut Opened, turn: u64) -> Result<bool, StorageError> {

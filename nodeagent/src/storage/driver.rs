@@ -20,6 +20,7 @@ use super::block::{Source, image};
 use super::claims::Claim;
 use super::devices::mirror::{Mirrored, Mirrors};
 use super::devices::mounts::{Borrowed, Mounts};
+use super::devices::san::{self, Luns, San};
 use super::devices::{Devices, Engine, Rbd};
 use super::error::{Result, StorageError};
 use super::folder::late_writes::LateWriteProbes;
@@ -169,6 +170,7 @@ pub struct Storages {
     pub(super) run_dir: PathBuf,
     pub(super) mounts: Arc<Mounts>,
     pub(super) mirrors: Arc<Mirrors>,
+    pub(super) luns: Arc<Luns>,
     pub(super) stalls: Arc<Stalls>,
 }
 
@@ -187,6 +189,7 @@ impl Storages {
             run_dir: run_dir.to_owned(),
             mounts,
             mirrors: Arc::default(),
+            luns: Arc::default(),
             stalls: Arc::default(),
         }
     }
@@ -201,7 +204,7 @@ impl Storages {
             StorageKind::Directory { path } => (path, true, Images::WhereNeeded),
             StorageKind::Local { path } => (path, false, Images::WhereNeeded),
             &StorageKind::Loop { ref path, bytes, protected } => (path, true, Images::Always { bytes, protected }),
-            StorageKind::Mirror { .. } | StorageKind::Rbd { .. } => {
+            StorageKind::Mirror { .. } | StorageKind::Rbd { .. } | StorageKind::San { .. } => {
                 let engine = self.engine(storage).expect("these kinds have one");
                 return Box::new(Devices { storages: self.clone(), storage: storage.clone(), engine });
             }
@@ -224,6 +227,7 @@ impl Storages {
                 let [mark, pool, user, config] = [&storage.mark, pool, user, config].map(ToString::to_string);
                 Box::new(Rbd { cluster: *cluster, run_dir: run_dir.clone(), storage: name, mark, pool, user, config })
             }
+            StorageKind::San { .. } => Box::new(San { storages: self.clone(), storage: name }),
             StorageKind::Directory { .. } | StorageKind::Local { .. } | StorageKind::Loop { .. } => {
                 return Err(StorageError::NotAssigned);
             }
@@ -234,12 +238,23 @@ impl Storages {
     pub fn follow(&self, watch: &Watch) {
         self.mounts.follow(&watch.volumes);
         self.mirrors.follow(watch);
+        self.luns.follow(self, watch);
         Rbd::end_probes(self.cluster, watch.storages.iter().map(|it| it.name.clone()).collect());
     }
 
     /// Keeps the copies of mirrors until `report` returns false. Needs a thread of its own.
     pub fn keep_mirrors(&self, host: &Arc<dyn super::MirrorHost>, report: impl Fn(decide::Input) -> bool) {
         self.mirrors.monitor(self, host, report);
+    }
+
+    /// Names the receiver of the reports about LUNs. It returns false once it takes no more.
+    pub fn report_luns(&self, report: impl Fn(decide::Input) -> bool + Send + Sync + 'static) {
+        self.luns.report_to(report);
+    }
+
+    /// Takes one step of the trial of a LUN that is to become a storage. May block for as long as its array does.
+    pub fn try_lun(&self, step: &proto::wire::TryLun) -> proto::wire::LunTried {
+        san::try_lun(self.cluster, step)
     }
 
     /// Tells the copies of mirrors how far the node is with leaving. Does not block.
@@ -251,7 +266,8 @@ impl Storages {
     pub fn take_down(&self, limit: std::time::Duration) -> bool {
         let began = std::time::Instant::now();
         Rbd::end_probes(self.cluster, Default::default());
-        self.mounts.end_all(self, began + limit) && self.mirrors.are_down(limit.saturating_sub(began.elapsed()))
+        let left = || limit.saturating_sub(began.elapsed());
+        self.mounts.end_all(self, began + limit) && self.luns.take_down(left()) && self.mirrors.are_down(left())
     }
 
     /// Grows the mounted volumes, and ends those without a user. Needed every second or so, and does not block. Returns

@@ -97,6 +97,8 @@ pub enum StorageError {
     NoReflinks,
     #[error(transparent)]
     Device(#[from] DeviceError),
+    #[error(transparent)]
+    San(#[from] super::devices::san::error::SanError),
 
     #[error("{program} was not found; install {package}")]
     PackageMissing { program: &'static str, package: &'static str },

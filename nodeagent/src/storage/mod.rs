@@ -1,8 +1,9 @@
 //! The files of containers and shared disks on the storages of the cluster. Begin to read with `driver`: the rest of the
 //! agent reaches a storage only through [`Storages`] and [`StorageDriver`], and does not know its kind.
 //!
-//! `folder` is the driver of the kinds directory, local and loop, and `devices` that of mirror and rbd. A driver hands out a `volume` for a container, which
-//! is mounted for the runtime, and a `block` source for one of the shared `disks`. `claims` say who may write.
+//! `folder` is the driver of the kinds directory, local and loop, and `devices` that of mirror, rbd and san. A driver hands
+//! out a `volume` for a container, which is mounted for the runtime, and a `block` source for one of the shared `disks`.
+//! `claims` say who may write.
 //! `backup` reads and restores both, and `stalls` notices those that do not answer.
 
 mod driver;

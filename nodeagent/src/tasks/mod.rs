@@ -230,6 +230,13 @@ impl SessionTasks {
                     move || drop(reports.blocking_send(report_message(id, Report::Tunnel(tunnel.try_out(step)))));
                 return drop(tokio::task::spawn_blocking(answer));
             }
+            Some(agent_task::What::TryLun(step)) => {
+                let storages = self.tasks.storages.clone();
+                // Fails if the session is over, and then nobody waits for the answer.
+                let answer =
+                    move || reports.blocking_send(report_message(id, Report::Lun(storages.try_lun(&step)))).is_ok();
+                return drop(std::thread::spawn(answer));
+            }
             Some(agent_task::What::TryStorage(storage)) => {
                 return self.tasks.on_storage(id, Some(storage), reports, move |storage| {
                     let fault = storage.try_out().err().map(|error| chain(&error)).unwrap_or_default();

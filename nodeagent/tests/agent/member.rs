@@ -216,7 +216,9 @@ impl SharedState {
                 vec![(&ToAgent::Void { incarnation }).into()]
             }
             ToLeader::TermsInForce { .. } | ToLeader::ClassChanged { .. } | ToLeader::Finds { .. } => Vec::new(),
-            ToLeader::Serves { .. } | ToLeader::Disks { .. } | ToLeader::Mirrors { .. } => Vec::new(),
+            ToLeader::Serves { .. } | ToLeader::Disks { .. } | ToLeader::Mirrors { .. } | ToLeader::Lun { .. } => {
+                Vec::new()
+            }
             ToLeader::Holding { .. } => vec![self.desired()],
         }
     }

@@ -485,6 +485,7 @@ fn to_leader(word: &ToLeader) -> String {
         }
         ToLeader::Serves { findings, .. } => format!("serves {}", findings.len()),
         ToLeader::Mirrors { findings, .. } => format!("mirrors {}", findings.len()),
+        ToLeader::Lun { report, .. } => format!("lun {}", report.storage),
         ToLeader::Disks { findings, .. } => format!("disks {}", findings.len()),
         ToLeader::Holding { revision, missing, .. } => {
             let missing: Vec<String> = missing.iter().map(|container| format!(" {container}")).collect();

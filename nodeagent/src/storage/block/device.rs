@@ -37,8 +37,7 @@ const TRIES: usize = 4;
 const KEYS_MAX: u64 = 128;
 /// An answer that takes longer may be that to a repeat: the kernel sends a command again after a time-out or a reconnect.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
-/// Time for which an array is trusted to end the writes that it had accepted: twice Linux's time limit for a command.
-pub const WRITES_END_WITHIN: Duration = Duration::from_secs(60);
+pub const WRITES_END_WITHIN: Duration = Duration::from_millis(decide::san::WRITES_END_WITHIN.as_millis());
 
 /// One command, with its structure in words of 8 bytes. Pairs of 4 bytes have their first half in the lower bits, as on
 /// all processors that Quorate runs on.
@@ -230,7 +229,7 @@ pub(crate) fn reserve(path: &Path, key: u64, earlier: Range<u64>, found: &mut Ea
     for old in earlier {
         let preempt = |path, tries| {
             let began = Instant::now();
-            (send_up_to(tries, path, PREEMPT_ABORT, [key, old, WRITE_EXCLUSIVE_REGISTRANTS_ONLY]), began.elapsed())
+            (preempt(tries, path, key, old), began.elapsed())
         };
         // The first answer counts by itself: a command that fails may have removed the key all the same.
         let answers = registered.iter().flat_map(|path| {
@@ -241,10 +240,33 @@ pub(crate) fn reserve(path: &Path, key: u64, earlier: Range<u64>, found: &mut Ea
         found.remove(old, answers)?;
     }
     // One path may have the reservation already, from an earlier mount on this node. The others get a conflict then.
-    match send_on_any(&registered, RESERVE, [key, WRITE_EXCLUSIVE_REGISTRANTS_ONLY, 0], &[GOOD]).step("reserve it")? {
+    match reserve_on_any(&registered, key).step("reserve it")? {
         GOOD => Ok(()),
         CONFLICT => Err(DeviceError::ReservedElsewhere),
         answer => Err(DeviceError::ReservationRefused(answer)),
+    }
+}
+
+/// Returns the device's answer, which is a conflict if another path has the reservation.
+pub(crate) fn reserve_on_any(paths: &[DevicePath], key: u64) -> io::Result<i32> {
+    send_on_any(paths, RESERVE, [key, WRITE_EXCLUSIVE_REGISTRANTS_ONLY, 0], &[GOOD])
+}
+
+fn preempt(tries: usize, path: &DevicePath, key: u64, victim: u64) -> io::Result<i32> {
+    send_up_to(tries, path, PREEMPT_ABORT, [key, victim, WRITE_EXCLUSIVE_REGISTRANTS_ONLY])
+}
+
+/// Returns whether the device has confirmed that `victim` is removed, and that its writes are aborted.
+pub(crate) fn preempt_on_any(paths: &[DevicePath], key: u64, victim: u64) -> bool {
+    paths.iter().any(|path| matches!(preempt(TRIES, path, key, victim), Ok(GOOD)))
+}
+
+/// Returns whether `path` is registered now; `None` if the command got no answer, and may still arrive.
+pub(crate) fn try_register(path: &DevicePath, key: u64) -> Option<bool> {
+    match register(path, key) {
+        Ok(()) => Some(true),
+        Err(DeviceError::RegistrationRefused(CHECK_CONDITION | CONFLICT)) => Some(false),
+        Err(_) => None,
     }
 }
 

@@ -83,6 +83,11 @@ impl Superblock {
         }
     }
 
+    /// Returns `None` unless `block` is the beginning of an ext4 file system.
+    pub fn in_first_block(block: &[u8]) -> Option<Superblock> {
+        Superblock::parse(block.get(SUPERBLOCK_AT as usize..)?.first_chunk()?)
+    }
+
     fn parse(bytes: &[u8; 1024]) -> Option<Superblock> {
         let wide = |at: usize| Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?));
         if bytes[0x38..0x3A] != MAGIC.to_le_bytes() {

@@ -4,14 +4,16 @@
 //!
 //! A source is an `image` file behind a `loop_device`, with a `fence` against late writes, or a whole `device`, which is
 //! reserved on each of its `paths`, also on those that the `registrar` finds later. `ext4` is written once for both. A
-//! `hold` lets any agent release the device, and `watch` notices a file system that has failed.
+//! `hold` lets any agent release the device, and `watch` notices a file system that has failed. The LUN of a storage
+//! uses the same commands for its keys, and reads them back with `registrations`.
 
 pub mod image;
 pub(super) mod fence;
 pub(super) mod loop_device;
 pub(super) mod mapper;
 pub mod device;
-mod paths;
+pub(super) mod paths;
+pub(super) mod registrations;
 pub mod registrar;
 pub(super) mod ext4;
 pub(super) mod hold;

@@ -38,6 +38,14 @@ pub(crate) fn of(device: &Path) -> io::Result<Vec<DevicePath>> {
     Ok(paths)
 }
 
+/// Returns all paths of the SCSI device with that id, also those that no multipath device has.
+pub(crate) fn with_wwid(wwid: &str) -> Vec<DevicePath> {
+    let mut paths = listed(Path::new(DISKS));
+    paths.retain(|path| path.name.starts_with("sd") && path.wwid().is_some_and(|own| own == wwid));
+    paths.sort_by(|one, other| one.name.cmp(&other.name));
+    paths
+}
+
 /// Returns the number of writes so far of each disk of this node that has had any, by its name.
 pub(crate) fn all_writes() -> BTreeMap<String, u64> {
     let count = |path: DevicePath| path.writes().filter(|writes| *writes > 0).map(|writes| (path.name, writes));
@@ -58,6 +66,10 @@ fn listed(folder: &Path) -> Vec<DevicePath> {
 impl DevicePath {
     pub fn named(name: &str) -> DevicePath {
         DevicePath { name: name.to_owned(), node: Path::new("/dev").join(name) }
+    }
+
+    pub fn node(&self) -> &Path {
+        &self.node
     }
 
     /// Opens it for reading, which is enough for root. udev would examine the disk after each close for writing.

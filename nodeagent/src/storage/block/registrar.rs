@@ -149,6 +149,16 @@ impl Known {
     }
 }
 
+/// Calls `tell` as soon as the kernel announces a SCSI disk, for as long as `goes_on`.
+pub(crate) fn on_new_disks(goes_on: impl Fn() -> bool, tell: impl Fn()) {
+    let events = listen().inspect_err(|error| tracing::warn!(%error, "new paths of devices are noticed late"));
+    while goes_on() {
+        if added_disks(events.as_ref().ok()).iter().any(|disk| disk.name.starts_with("sd")) {
+            tell();
+        }
+    }
+}
+
 fn listen() -> io::Result<Socket> {
     let mut socket = Socket::new(NETLINK_KOBJECT_UEVENT)?;
     socket.bind(&SocketAddr::new(0, KERNEL_EVENTS))?;

@@ -146,7 +146,7 @@ impl BlockSnapshot {
     /// Whether the kernel has dropped it, or its room is needed by containers. The next backup then takes none, unless
     /// there is more room.
     pub fn has_overflowed(&self) -> io::Result<bool> {
-        let is_valid = mapper::status(&snapshot_of(&self.of.device))?.starts_with(|it: char| it.is_ascii_digit());
+        let is_valid = mapper::status(&snapshot_of(&self.of.device))?.line.starts_with(|it: char| it.is_ascii_digit());
         if is_valid && spare(&self.of.scratch)? >= ROOM_MIN / 2 {
             return Ok(false);
         }

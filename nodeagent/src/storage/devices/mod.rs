@@ -1,4 +1,4 @@
-//! The driver of storages whose volumes are block devices: the kinds mirror and rbd.
+//! The driver of storages whose volumes are block devices: the kinds mirror, rbd and san.
 //!
 //! An [`Engine`] gives this node a device, and shuts out its earlier holders. `mounts` mounts its ext4 in the run folder. That
 //! file system is laid out as a local storage with one container or one shared disk, so [`Folder`] does everything else, and
@@ -7,6 +7,7 @@
 pub mod mirror;
 pub mod mounts;
 pub mod rbd;
+pub mod san;
 pub mod layer;
 pub(super) mod gauges;
 pub mod trim;
@@ -60,7 +61,8 @@ pub trait Engine: Send + Sync {
         Ok(())
     }
 
-    /// Returns the device for writing. No holder of an earlier turn can write to it afterwards. A new one is all zeros.
+    /// Returns the device for writing. No holder of an earlier turn can write to it afterwards. A new one is all zeros,
+    /// or has a new file system if the result has a ticket.
     fn open(&self, volume: VolumeId, turn: u64, bytes: u64, progress: &Progress) -> Result<Opened>;
 
     /// Passes a device that is open on to a later turn. Returns false if another node has had it meanwhile.
@@ -109,6 +111,9 @@ pub struct Opened {
     /// Each write is durable when it ends, so the device needs no flushes.
     #[serde(default)]
     pub writes_through: bool,
+    /// The number under which the log has granted a volume on a LUN; 0 on other kinds.
+    #[serde(default)]
+    pub ticket: u64,
 }
 
 pub(super) struct Devices {
@@ -258,6 +263,10 @@ impl StorageDriver for Devices {
         if let Some(disks) = self.engine.disks(volume) {
             let beneath = disks.peer_spare.map(|free| Space { free, total: disks.bytes_total });
             return Room { has_grown: true, beneath, disk: Some(template_folder(&self.storage).to_owned()) };
+        }
+        if self.storage.kind.is_san() {
+            // The extents of a volume are its own.
+            return Room { has_grown: true, ..Room::default() };
         }
         let mut pool = Health::default();
         let is_known = self.engine.probe(&self.storage, &mut pool).is_ok() && pool.bytes_total > 0;

@@ -32,8 +32,7 @@ use crate::storage::error::{Result, StorageError};
 use crate::storage::folder::layout::Layout;
 use crate::storage::stalls::LONG_STALL;
 
-/// A new volume is all zeros, so its tables need not be cleared.
-const WRITING: &[&str] = &["errors=remount-ro", "noinit_itable"];
+const WRITING: &[&str] = &["errors=remount-ro"];
 const READING: &[&str] = &["ro", "noload"];
 /// Time for which a user waits for the lock, for a mount of somebody else, or for more room.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -204,6 +203,23 @@ impl Mounts {
         self.folder_of(key).join("note").exists()
     }
 
+    /// Returns the device of the volume, if that is open.
+    pub fn opened(&self, key: &Key) -> Option<Opened> {
+        read_note(&self.folder_of(key)).map(|note| note.opened)
+    }
+
+    /// Returns the devices that are open on one storage.
+    pub fn opened_on(&self, storage: &Name) -> Vec<(VolumeId, Opened)> {
+        let own = entries(&self.folder).filter(|mount| name_of(mount).split('.').next() == Some(storage.as_str()));
+        own.filter_map(|mount| read_note(&mount)).map(|note| (note.volume, note.opened)).collect()
+    }
+
+    /// Returns the size of the content of a volume that is mounted. Does not block: ext4 counts that in memory.
+    pub fn bytes_used(&self, key: &Key) -> Option<u64> {
+        let room = rustix::fs::statvfs(self.top(key).ok()?).ok().filter(|_| is_mounted(&self.folder_of(key)))?;
+        Some(room.f_blocks.saturating_sub(room.f_bfree) * room.f_frsize)
+    }
+
     /// Makes the users of a mount end, as if its file system had failed.
     pub fn note_fault(&self, key: &Key, fault: &str) {
         watch::note_fault(&self.folder_of(key).join(WATCHED), fault);
@@ -294,7 +310,8 @@ impl Mounts {
                 (false, bytes) => (engine.open(key.volume, turn, bytes, progress)?, None),
             };
             let mut note = Note { storage: storage.clone(), volume: key.volume, opened, bytes: 0, layer: None };
-            write_note(&mount, &note)?;
+            // Without a note, nothing else would give the device back.
+            write_note(&mount, &note).inspect_err(|_| drop(engine.close(key.volume, &note.opened)))?;
             mount_device(&mount, &mut note, key.is_read_only, progress)?;
             write_note(&mount, &note)?;
             // From here on the layer is measured, which also counts the requests that a frozen device keeps out.
@@ -530,8 +547,10 @@ fn mount_device(mount: &Path, note: &mut Note, is_read_only: bool, progress: &Pr
     }
     let device = note.mounted();
     let (file, bytes) = (fence::read(device)?, size_of(device));
+    // On a LUN a new volume has the blocks of earlier ones, so its engine has formatted it.
+    let began_as_zeros = !note.storage.kind.is_san();
     if !is_read_only && Superblock::find(&file)?.is_none() {
-        if ext4::has_spare_superblock(&file)? {
+        if !began_as_zeros || ext4::has_spare_superblock(&file)? {
             return Err(StorageError::SuperblockDamaged);
         }
         ext4::format(device, &Format { grows_from: Some(bytes), is_zeroed: true, ..Format::default() })?;
@@ -544,6 +563,9 @@ fn mount_device(mount: &Path, note: &mut Note, is_read_only: bool, progress: &Pr
         false => ext4::prepare(device, &superblock, Some(bytes), progress)?,
     };
     let mut options = if is_read_only { READING } else { WRITING }.to_vec();
+    if began_as_zeros && !is_read_only {
+        options.push("noinit_itable");
+    }
     if note.opened.writes_through {
         // The layer takes flushes again when it gets a new table, for growth or a snapshot.
         options.push("nobarrier");

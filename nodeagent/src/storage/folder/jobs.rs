@@ -201,7 +201,17 @@ impl JobPlan {
         })
     }
 
-    pub(in crate::storage) fn inside_volume(self, templates: PathBuf, source: Option<PathBuf>, room: Room) -> JobPlan {
+    pub(in crate::storage) fn inside_volume(
+        mut self,
+        templates: PathBuf,
+        source: Option<PathBuf>,
+        room: Room,
+    ) -> JobPlan {
+        // The log has given this volume to the new container. So its files are an orphan even if they have this cluster's
+        // claim, from a part of the log that was lost.
+        if let Operation::Adopt { cluster, .. } = &mut self.operation {
+            cluster.clear();
+        }
         JobPlan { templates: Some(templates), source, room, ..self }
     }
 

@@ -295,7 +295,7 @@ impl Engine for Mirrored {
             None => Err(self.promotion_timeout(volume)),
         };
         match promotion {
-            Ok(device) => Ok(Opened { device, turn, writes_through: self.writes_through(volume) }),
+            Ok(device) => Ok(Opened { device, turn, writes_through: self.writes_through(volume), ticket: 0 }),
             Err(error) => {
                 self.stop_wanting(volume);
                 Err(error)

@@ -314,7 +314,7 @@ impl Engine for Rbd {
         // An agent may have ended between a mapping and its note.
         self.devices_of(&holders.image).iter().filter(|device| is_writable(device)).for_each(|it| drop(unmap(it)));
         let device = holders::take(&holders, turn)?.ok_or(StorageError::TakenMeanwhile)?;
-        Ok(Opened { device, turn, writes_through: false })
+        Ok(Opened { device, turn, ..Opened::default() })
     }
 
     fn renew(&self, volume: VolumeId, opened: &mut Opened, turn: u64) -> Result<bool> {
