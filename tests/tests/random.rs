@@ -144,6 +144,15 @@ fn mirror_recovers_in_the_courses_that_once_failed() {
     }
 }
 
+#[test]
+fn san_keeps_its_promises_through_takeovers_and_recoveries() {
+    let verdicts: Vec<_> = (1..=5).map(|seed| tests::sim::san::run(seed, false)).collect();
+    for (seed, verdict) in (1..).zip(&verdicts) {
+        assert_eq!(verdict.violation, None, "cargo sim --san --seed {seed}");
+    }
+    assert!(verdicts.iter().any(|verdict| verdict.events.contains(&"san-key-gone")));
+}
+
 /// A forged oracle: it fails when a guard was killed and, at whatever time, a container was displaced.
 fn planted(plan: &RunPlan) -> Option<Failure> {
     let outcome = play(plan);

@@ -17,9 +17,10 @@ use tests::sim::excuses::Rates;
 use tests::sim::false_fencing::{self, FalseFencing, HOUR};
 use tests::sim::run::{Outcome, failure, run};
 use tests::sim::shrink::shrink;
+use tests::sim::single_log::Verdict;
 use tests::sim::tally::{Line, Tally};
 use tests::sim::transcript::Transcript;
-use tests::sim::{mirrors, mutants, regression};
+use tests::sim::{mirrors, mutants, regression, san};
 
 /// The simulator makes and drops many small values, which this allocator does in a tenth less time.
 #[global_allocator]
@@ -32,7 +33,7 @@ usage: cargo sim [--seeds N] [--from S] [--seconds T | --hours H] [--threads N] 
        cargo sim --seed K [--seconds T] [--trace] [--schedule] [--shrink]
        cargo sim --plan FILE [--trace] [--schedule] [--shrink]
        cargo sim --doubt [--hours H] [--profile fast|default|relaxed]
-       cargo sim --mirror [--seeds N] [--from S] [--seed K] [--keep-going]
+       cargo sim --mirror|--san [--seeds N] [--from S] [--seed K] [--keep-going]
        cargo sim --mutants [--help]
 
   --seeds N      run N seeds (200)
@@ -52,6 +53,7 @@ usage: cargo sim [--seeds N] [--from S] [--seconds T | --hours H] [--threads N] 
   --doubt        break nothing but stall everything, and count healthy nodes that are fenced
   --profile P    use this lease profile with --doubt (default)
   --mirror       simulate the copies of one mirrored container instead; --seed prints every step
+  --san          the same for the keys and volumes of one LUN
   --mutants      check that each planted bug is found, and after how many seeds";
 
 /// Maximum number of runs that shrinking one failing run may take.
@@ -124,6 +126,7 @@ struct Options {
     coverage: bool,
     doubt: bool,
     mirror: bool,
+    san: bool,
     hours: Option<u64>,
     tally: Option<PathBuf>,
     profile: Profile,
@@ -148,7 +151,8 @@ fn main() -> ExitCode {
     };
     let length = options.seconds * SECOND;
     match (&options.plan, options.seed) {
-        _ if options.mirror => mirror(&options),
+        _ if options.mirror => one_storage(&options, mirrors::run, "mirror-"),
+        _ if options.san => one_storage(&options, san::run, "san-"),
         _ if options.doubt => doubt(&options),
         (Some(file), _) => match std::fs::read_to_string(file)
             .map_err(|error| error.to_string())
@@ -181,6 +185,7 @@ fn options(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
         coverage: false,
         doubt: false,
         mirror: false,
+        san: false,
         hours: None,
         tally: None,
         profile: Profile::Default,
@@ -203,6 +208,7 @@ fn options(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
             "--shrink" => options.shrink = true,
             "--coverage" => options.coverage = true,
             "--mirror" => options.mirror = true,
+            "--san" => options.san = true,
             "--doubt" => options.doubt = true,
             "--hours" => options.hours = Some(number()?),
             "--tally" => options.tally = Some(text()?.into()),
@@ -277,11 +283,12 @@ fn shorter(plan: &RunPlan) {
     }
 }
 
-fn mirror(options: &Options) -> ExitCode {
+/// Runs the world of one kind of storage, and counts the events whose kind begins with `prefix`.
+fn one_storage(options: &Options, run: fn(u64, bool) -> Verdict, prefix: &str) -> ExitCode {
     let (mut events, mut failed) = (BTreeMap::<&str, u64>::new(), 0);
     let mut excuses = Rates::default();
     for seed in options.seed.map_or(options.from..options.from + options.seeds, |seed| seed..seed + 1) {
-        let outcome = mirrors::run(seed, options.seed.is_some());
+        let outcome = run(seed, options.seed.is_some());
         outcome.trace.iter().for_each(|line| println!("{line}"));
         excuses.add(seed, &outcome.excuses);
         outcome.events.into_iter().for_each(|kind| *events.entry(kind).or_default() += 1);
@@ -293,10 +300,10 @@ fn mirror(options: &Options) -> ExitCode {
             }
         }
     }
-    events.retain(|kind, _| kind.starts_with("mirror-") || ["container-running", "node-fenced"].contains(kind));
+    events.retain(|kind, _| kind.starts_with(prefix) || ["container-running", "node-fenced"].contains(kind));
     println!("{failed} seeds broke a promise; {events:?}");
     println!("{excuses}");
-    // The seeds of a mirror have one length, whatever `--seconds` says.
+    // These seeds have one length, whatever `--seconds` says.
     if failed == 0 { judge_excuses(&excuses, 0) } else { ExitCode::FAILURE }
 }
 

@@ -13,7 +13,7 @@
 //! - `run` runs one seed, `shrink` and `regression` turn a failure into a short file, and `tally` runs many hours in
 //!   pieces;
 //! - `false_fencing` measures mistakes on busy machines, and `script` runs stories;
-//! - `mirrors` is a small world of its own, for the copies of a mirrored volume.
+//! - `mirrors` and `san` are small worlds of their own over a `single_log`, for a mirrored volume and for a LUN.
 
 pub mod random;
 pub mod clock;
@@ -72,7 +72,9 @@ pub mod run;
 pub mod shrink;
 pub mod tally;
 pub mod false_fencing;
+pub mod single_log;
 pub mod mirrors;
+pub mod san;
 pub mod regression;
 pub mod mutants;
 pub mod script;

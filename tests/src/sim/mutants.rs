@@ -54,15 +54,15 @@ mod hunt {
     use std::sync::atomic::{AtomicU64, Ordering};
     use std::time::Instant;
 
-    use planted::{Bug, ELSEWHERE, MIRROR, QUICK, TABLE};
+    use planted::{Bug, ELSEWHERE, MIRROR, QUICK, SAN, TABLE};
 
     use super::USAGE;
     use crate::sim::actions::RunPlan;
     use crate::sim::checks::Violation;
     use crate::sim::clock::SECOND;
-    use crate::sim::mirrors;
     use crate::sim::run::run;
     use crate::sim::transcript::Transcript;
+    use crate::sim::{mirrors, san};
 
     /// The hunt that the arguments ask for.
     struct Hunt {
@@ -251,8 +251,9 @@ mod hunt {
 
         /// Returns the violation and the trace of a seed, in the world in which `bug` can show.
         fn play(&self, bug: &Bug, seed: u64, is_traced: bool) -> (Option<Violation>, Vec<String>) {
-            if bug.stands_for == MIRROR {
-                let outcome = mirrors::run(seed, is_traced);
+            if [MIRROR, SAN].contains(&bug.stands_for) {
+                let run = if bug.stands_for == SAN { san::run } else { mirrors::run };
+                let outcome = run(seed, is_traced);
                 return (outcome.violation, outcome.trace);
             }
             let transcript = if is_traced { Transcript::traced() } else { Transcript::default() };

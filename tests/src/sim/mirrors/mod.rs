@@ -8,8 +8,6 @@ mod drbd;
 mod leaving;
 mod log;
 
-use std::collections::BTreeSet;
-
 use cluster::agent::MirrorOrder;
 use cluster::command::MirrorCommand;
 use cluster::query::volumes;
@@ -25,8 +23,8 @@ use super::checks::Violation;
 use super::clock::MS;
 use super::excuses::{Excuse, Excuses};
 use super::random::Chance;
+use super::single_log::{NODES, Verdict};
 
-const NODES: usize = 3;
 const TICK_MS: u64 = 100;
 /// Ticks of faults, and the most that the recovery may take. That covers the longest pause before a disk is tried again.
 const FAULTS: u64 = 1_500;
@@ -35,13 +33,6 @@ const RECOVERY: u64 = 15_000;
 const LEASE: u64 = 30;
 /// Ticks for which a start waits for its copy, as `PROMOTED_WITHIN` of the agent.
 const PROMOTED_WITHIN: u64 = 900;
-
-pub struct Outcome {
-    pub violation: Option<Violation>,
-    pub events: Vec<&'static str>,
-    pub excuses: BTreeSet<Excuse>,
-    pub trace: Vec<String>,
-}
 
 #[derive(Default)]
 struct Agent {
@@ -81,10 +72,10 @@ struct World {
     trace: Option<Vec<String>>,
 }
 
-pub fn run(seed: u64, is_traced: bool) -> Outcome {
+pub fn run(seed: u64, is_traced: bool) -> Verdict {
     let mut chance = Chance::new(seed, "mirror");
     let (delays, fault_every) = ([0; 3].map(|_| *chance.pick(&[1, 2, 5, 15])), *chance.pick(&[10, 30, 80]));
-    let (log, reports, trace) = (Log::new(), Vec::new(), is_traced.then(Vec::new));
+    let (log, reports, trace) = (Log::with_mirror(), Vec::new(), is_traced.then(Vec::new));
     let mut world = World {
         chance,
         tick: 0,
@@ -139,7 +130,7 @@ pub fn run(seed: u64, is_traced: bool) -> Outcome {
         }
     };
     let violation = broken.map(|(oracle, what)| Violation { at: world.tick * TICK_MS * MS, oracle, what });
-    Outcome {
+    Verdict {
         violation,
         events: world.log.events,
         excuses: world.excuses.into_set(),
