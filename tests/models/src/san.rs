@@ -89,7 +89,10 @@ enum Work {
     #[default]
     Idle,
     /// It registers a key. `had_first` says that a path still had the first key before.
-    Registers { key: usize, had_first: bool },
+    Registers {
+        key: usize,
+        had_first: bool,
+    },
     /// It adds this path, and has seen the key on the other one.
     AddsPath(usize),
     ChecksOtherPath(usize),

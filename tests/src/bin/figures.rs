@@ -40,10 +40,10 @@ enum What {
         #[arg(long)]
         nfs: bool,
     },
-    /// Measures failovers and synced writes between virtual machines, beside DRBD or RBD used by hand. For a mirror also
-    /// write loads and their flushes, on disks that take 5 ms for each (needs root)
+    /// Measures failovers and synced writes between virtual machines, beside DRBD, RBD or a LUN used by hand. For a
+    /// mirror also write loads and their flushes, on disks that take 5 ms for each; for a SAN also a mirror (needs root)
     Volumes {
-        #[arg(value_parser = ["mirror", "rbd"])]
+        #[arg(value_parser = ["mirror", "rbd", "san"])]
         kind: String,
         /// Power cuts, each after a sample of writes
         #[arg(long, default_value = "5", value_parser = at_least_one)]
@@ -209,6 +209,7 @@ fn measured(cli: &Cli, runtime: &tokio::runtime::Runtime) -> Result<Figure> {
         What::Failover { cuts, profile, nfs: false } => failover::measure(&dir, *cuts, profile),
         What::Volumes { kind, times, containers, only_loads } => match (kind.as_str(), only_loads) {
             ("rbd", _) => volumes::measure(Storages::Rbd, *times, *containers),
+            ("san", _) => volumes::measure_san(*times, *containers),
             (_, true) => mirror_loads::measure(*times),
             (_, false) => volumes::measure_mirror(*times, *containers),
         },

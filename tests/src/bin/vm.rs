@@ -39,7 +39,7 @@ enum Cli {
         #[arg(long)]
         postgres: bool,
         /// Kind of the storage. Without NFS its name is `own`, and the server's machine is node-3
-        #[arg(long, default_value = "nfs", value_parser = ["nfs", "mirror", "rbd"])]
+        #[arg(long, default_value = "nfs", value_parser = ["nfs", "mirror", "rbd", "san"])]
         storage: String,
         /// Lease profile
         #[arg(long)]
@@ -86,9 +86,10 @@ fn main() -> ExitCode {
             let storages = match storage.as_str() {
                 "mirror" => Storages::Mirror,
                 "rbd" => Storages::Rbd,
+                "san" => Storages::San,
                 _ => Storages::Nfs,
             };
-            let has_third = storages != Storages::Nfs;
+            let has_third = matches!(storages, Storages::Mirror | Storages::Rbd);
             let lab = VmLab::up(&Options { postgres, storages, has_third, profile, ..Options::default() });
             take_orders(ORDERS, lab.folder(), |line| carry_out(&lab, line));
         }

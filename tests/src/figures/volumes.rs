@@ -1,5 +1,5 @@
-//! Measures a storage of kind mirror or rbd in the lab of separate kernels, beside DRBD or RBD used by hand on the same
-//! machines: failovers, synced writes, and the failover of many containers at once.
+//! Measures a storage of kind mirror, rbd or san in the lab of separate kernels, beside DRBD, RBD or a LUN used by hand on
+//! the same machines: failovers, synced writes, and the failover of many containers at once.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::{Figure, Sample};
 use crate::vm_lab::ceph::POOL;
+use crate::vm_lab::san::SPARE_LUN;
 use crate::vm_lab::volumes::OWN;
 use crate::vm_lab::{self, NODES, Network, Options, PATIENCE, Storages, VmLab, within};
 
@@ -17,7 +18,7 @@ const MOUNT: &str =
     "mkdir -p /mnt/hand; mount $device /mnt/hand; dd if=/dev/zero of=/mnt/hand/first count=1 conv=fsync";
 
 /// A volume that is kept with the programs of its engine alone. Each step is a script that sets `$device`.
-struct ByHand<'l>(&'l VmLab);
+struct ByHand<'l>(&'l VmLab, Storages);
 
 fn other(node: &str) -> &'static str {
     NODES[usize::from(node == NODES[0])]
@@ -41,7 +42,11 @@ impl ByHand<'_> {
     /// Makes a new volume, and mounts it on `node`.
     fn make(&self, node: &str, round: usize) {
         let format = "mkfs.ext4 -q -b 4096 -E nodiscard $device";
-        if self.0.ceph.is_some() {
+        if self.1 == Storages::San {
+            self.0.node(node).run(&format!("device={SPARE_LUN}; {format} -F 32768 2>&1; {MOUNT} 2>&1"));
+            return;
+        }
+        if self.1 == Storages::Rbd {
             let create = format!("rbd --id quorate -p {POOL} create --image-feature layering --size 128M hand-{round}");
             self.0.node(node).run(&format!("{create}; {}; {format}; {MOUNT} 2>&1", self.take(round)));
             return;
@@ -76,9 +81,10 @@ impl ByHand<'_> {
     fn take_over(&self, node: &str, round: usize) -> Result<Duration> {
         let promote =
             format!("drbdsetup disconnect {} --force; drbdsetup primary 1 --force; device=/dev/drbd1", self.ends(node));
-        let (take, end) = match self.0.ceph {
-            Some(_) => (self.take(round), "rbd device unmap -o noudev $device"),
-            None => (promote, "drbdsetup down hand"),
+        let (take, end) = match self.1 {
+            Storages::Rbd => (self.take(round), "rbd device unmap -o noudev $device"),
+            Storages::San => (format!("device={SPARE_LUN}"), ""),
+            _ => (promote, "drbdsetup down hand"),
         };
         let took = timed(self.0, node, &format!("{take}; {MOUNT}"))?;
         self.0.node(node).run(&format!("device=$(findmnt -no source /mnt/hand); umount /mnt/hand; {end}"));
@@ -117,10 +123,22 @@ pub fn measure_mirror(times: usize, crowd: usize) -> Result<Figure> {
     Ok(figure)
 }
 
+/// Measures a SAN, and then a mirror with the same crowd.
+pub fn measure_san(times: usize, crowd: usize) -> Result<Figure> {
+    let in_own_lab = |storages, times| {
+        let figure = std::thread::spawn(move || measure(storages, times, crowd)).join();
+        figure.map_err(|_| anyhow::anyhow!("the lab has failed"))?
+    };
+    let (mut figure, mirror) = (in_own_lab(Storages::San, times)?, in_own_lab(Storages::Mirror, 1)?);
+    figure.text += &format!("\n{}", mirror.text);
+    figure.json["mirror"] = mirror.json;
+    Ok(figure)
+}
+
 pub fn measure(storages: Storages, times: usize, crowd: usize) -> Result<Figure> {
     vm_lab::lacks().map_or(Ok(()), |reason| Err(anyhow::Error::msg(reason)))?;
     let lab = VmLab::up(&Options { storages, ..Options::default() });
-    let (by_hand, mut writers) = (ByHand(&lab), vec!["writer".to_owned()]);
+    let (by_hand, mut writers) = (ByHand(&lab, storages), vec!["writer".to_owned()]);
     lab.run_writer("writer", OWN, "");
     let [mut failover, mut receipt, mut steps, mut writes, mut bare_writes, mut all]: [Sample; 6] = Default::default();
     for round in 0..times {

@@ -23,11 +23,13 @@ ip -batch - <<END
 link set lo up
 link set eth0 up
 link set eth2 up
+link set eth3 up
 link add br0 address 02:00:00:00:01:0$number up type bridge
 link set eth1 master br0 up
 address add 10.9.0.$number/24 dev eth0
 address add 10.9.1.$number/24 dev br0
 address add 10.9.2.$number/24 dev eth2
+address add 10.9.3.$number/24 dev eth3
 END
 printf '#!/bin/sh\nexec bash 2>&1\n' >/run/shell
 busybox nc -ll -p 23 -e /bin/sh /run/shell &

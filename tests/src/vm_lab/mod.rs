@@ -1,5 +1,6 @@
-//! The lab of separate kernels: two nodes and an NFS server or a third node as virtual machines, with separate networks for
-//! heartbeats and storage. Three members run outside the machines, in the lab's network namespace. Needs root, and no KVM.
+//! The lab of separate kernels: two nodes and an NFS server, a disk array or a third node as virtual machines, with
+//! separate networks for heartbeats and storage. Three members run outside the machines, in the lab's network namespace.
+//! Needs root, and no KVM.
 //! [`booted`] has whole servers instead, with systemd and the package.
 
 pub mod booted;
@@ -12,6 +13,7 @@ pub mod nfs;
 pub mod postgres;
 pub mod records;
 pub mod roots;
+pub mod san;
 pub mod vm;
 pub mod volumes;
 
@@ -64,6 +66,8 @@ pub enum Storages {
     /// The storage [`volumes::OWN`], of that kind.
     Mirror,
     Rbd,
+    /// The server's machine is the array.
+    San,
     /// NFS, the mirror [`volumes::OWN`], and [`volumes::CEPH`].
     All,
 }
@@ -83,8 +87,17 @@ impl Storages {
         match self {
             Storages::Rbd => Some(volumes::OWN),
             Storages::All => Some(volumes::CEPH),
-            Storages::Nfs | Storages::Mirror => None,
+            Storages::Nfs | Storages::Mirror | Storages::San => None,
         }
+    }
+
+    /// Returns the name of the storage of kind san.
+    fn san(self) -> Option<&'static str> {
+        (self == Storages::San).then_some(volumes::OWN)
+    }
+
+    fn has_server(self) -> bool {
+        self.has_nfs() || self == Storages::San
     }
 }
 
@@ -152,7 +165,7 @@ impl VmLab {
         let srv = folder.path().join("srv");
         let (storages, has_nfs) = (options.storages, options.storages.has_nfs());
         let shares = nfs::VERSIONS.into_iter().rev().chain([nfs::SPARE]).filter(|_| has_nfs);
-        let own = storages.mirror().into_iter().chain(storages.rbd()).map(|name| srv.join(name));
+        let own = storages.mirror().into_iter().chain(storages.rbd()).chain(storages.san()).map(|name| srv.join(name));
         let folders: Vec<_> = shares.map(|share| srv.join("quorate").join(share)).chain(own).collect();
         for folder in &folders {
             records::make_template(&folder.join("templates/records"), &root.join("busybox"));
@@ -173,7 +186,10 @@ impl VmLab {
         network::enter();
         let media = Media::new(root, folder.path(), &programs);
         let second_media = Media { root: second_root, folder: folder.path().to_owned() };
-        let server = Vm::new(&media, nfs::SERVER, 1024, Clock::Real, Some(&srv));
+        let mut server = Vm::new(&media, nfs::SERVER, 1024, Clock::Real, Some(&srv));
+        if storages == Storages::San {
+            server = server.with_array_disk(&san::disk_in(folder.path()));
+        }
         let nodes = [(2, &media), (3, &second_media)].map(|(number, media)| {
             Vm::new(
                 media,
@@ -184,7 +200,7 @@ impl VmLab {
             )
             .with_faulty_disks(options.faulty_disks)
         });
-        nodes.iter().chain((has_nfs || options.has_third).then_some(&server)).for_each(Vm::power_on);
+        nodes.iter().chain((storages.has_server() || options.has_third).then_some(&server)).for_each(Vm::power_on);
         let members = MEMBERS.map(|host| start_member(&programs, folder.path(), host)).into();
         let (ceph, records) =
             (ceph_root.map(|root| Ceph::start(root, folder.path(), options.has_five_osds)), Records::listen());
@@ -216,12 +232,14 @@ impl VmLab {
         // Tests cut the power of one node after another under the same container, which is not to blame.
         self.ctl("cluster settings --tolerate 0 --pause-max 2m --carrier-guard off");
         let names: Vec<&str> = NODES.into_iter().chain(options.has_third.then_some(THIRD)).collect();
-        let server = self.storages.has_nfs().then_some(&self.server);
+        let server = self.storages.has_server().then_some(&self.server);
         // A machine that is reset ends with the thread that has done so.
         names.iter().map(|name| self.node(name)).chain(server).for_each(Vm::await_shell);
         std::thread::scope(|scope| {
-            if let Some(server) = server {
-                scope.spawn(|| nfs::serve(server));
+            match server {
+                Some(_) if self.storages == Storages::San => drop(scope.spawn(|| self.serve_luns())),
+                Some(server) => drop(scope.spawn(|| nfs::serve(server))),
+                None => {}
             }
             at_once(&names, |name| {
                 self.node(name).prepare();
@@ -242,7 +260,7 @@ impl VmLab {
             self.encrypt_cluster();
         }
         let own = self.own_storages(can_encrypt && !options.has_plain_mirrors);
-        let places: Vec<String> = loops.into_iter().filter(|_| server.is_some()).chain(own).collect();
+        let places: Vec<String> = loops.into_iter().filter(|_| self.storages.has_nfs()).chain(own).collect();
         for error in places.iter().filter_map(|place| self.try_ctl(&format!("storage add {place} --size 128MiB")).err())
         {
             // Under emulation, a released agent takes longer for its first check of Ceph than it allows itself.
@@ -294,6 +312,9 @@ impl VmLab {
         if self.storages != Storages::Nfs {
             self.prepare_for_volumes(self.node(name));
         }
+        if self.storages == Storages::San {
+            self.log_in(self.node(name));
+        }
     }
 
     /// Stops or continues the members at these places.
@@ -333,7 +354,7 @@ impl VmLab {
         self.server.power_off();
         self.server.power_on();
         self.server.await_shell();
-        nfs::serve_again(&self.server);
+        if self.storages == Storages::San { self.serve_luns() } else { nfs::serve_again(&self.server) }
     }
 
     /// Starts the agent of a node, with the released programs if it still has those.

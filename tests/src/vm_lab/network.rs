@@ -18,10 +18,12 @@ pub enum Network {
     /// Connects members, agents and containers.
     Heartbeats = 1,
     Storage = 2,
+    /// The second path to a disk array.
+    SecondPath = 3,
 }
 
 impl Network {
-    pub const ALL: [Network; 3] = [Network::Control, Network::Heartbeats, Network::Storage];
+    pub const ALL: [Network; 4] = [Network::Control, Network::Heartbeats, Network::Storage, Network::SecondPath];
 
     pub fn address(self, host: u8) -> Ipv4Addr {
         Ipv4Addr::new(10, 9, self as u8, host)

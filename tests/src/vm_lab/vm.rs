@@ -101,6 +101,13 @@ impl Vm {
         vm
     }
 
+    /// Adds the disk of an array, as /dev/vdd.
+    pub(super) fn with_array_disk(mut self, disk: &Path) -> Vm {
+        let drive = format!("if=virtio,format=raw,cache=unsafe,discard=unmap,file={}", disk.display());
+        self.arguments.extend(["-drive".to_owned(), drive]);
+        self
+    }
+
     /// Adds a disk with each of these file systems.
     pub(super) fn with_faulty_disks(mut self, file_systems: &[&'static str]) -> Vm {
         for name in file_systems {

@@ -1,4 +1,4 @@
-//! The lab with a storage of kind mirror or rbd. Each node has a disk of its own at /srv, which can be made to fail.
+//! The lab with a storage of kind mirror, rbd or san. Each node has a disk of its own at /srv, which can be made to fail.
 //! Its faulty disks are mounted below that.
 
 use std::time::Duration;
@@ -24,11 +24,12 @@ pub struct Cost {
 }
 
 impl VmLab {
-    /// Returns the words of `storage add` for the mirror and for Ceph, as far as the lab has them.
+    /// Returns the words of `storage add` for the mirror, for Ceph and for the SAN, as far as the lab has them.
     pub(super) fn own_storages(&self, is_encrypted: bool) -> impl Iterator<Item = String> {
         let options = format!("--replace-after 90s --encrypt {}", if is_encrypted { "on" } else { "off" });
         let mirror = self.mirror_storages().map(move |name| format!("{name} --mirror /srv/{name} {options}"));
-        mirror.chain(self.storages.rbd().map(|name| format!("{name} --rbd {POOL}")))
+        let san = self.storages.san().map(|name| format!("{name} --device {}", super::san::LUN));
+        mirror.chain(self.storages.rbd().map(|name| format!("{name} --rbd {POOL}"))).chain(san)
     }
 
     fn mirror_storages(&self) -> impl Iterator<Item = &'static str> {
@@ -80,7 +81,8 @@ impl VmLab {
         node.run(
             "umount /srv; modprobe dm-mod
             dmsetup --noudevsync create srv --table \"0 $(blockdev --getsz /dev/vdc) linear /dev/vdc 0\"
-            mount -t ext4 /dev/dm-0 /srv; mkdir -p /var/lib/quorate; ln -sfn /srv /var/lib/quorate/rbd",
+            mount -t ext4 /dev/dm-0 /srv; mkdir -p /var/lib/quorate; ln -sfn /srv /var/lib/quorate/rbd
+            ln -sfn /srv /var/lib/quorate/san",
         );
         for ((name, _), letter) in node.faulty_disks.iter().zip('d'..).filter(|((name, _), _)| *name != RAW) {
             node.run(&format!(
@@ -145,8 +147,13 @@ impl VmLab {
     /// Stops a container, and returns what is wrong with its volume, or with the records that it has acknowledged.
     pub fn faults_of_volume(&self, container: &str) -> Vec<String> {
         let (differs, id) = (self.stop_and_compare(container).err(), self.id_of(container));
-        let node = self.node(self.usable_copies(container).first().map_or(NODES[0], String::as_str));
+        let mut node = self.node(self.usable_copies(container).first().map_or(NODES[0], String::as_str));
         let image = match self.storages.rbd().filter(|name| self.container(container)["spec"]["storage"] == *name) {
+            None if self.storages.san().is_some() => {
+                node = &self.server;
+                self.export_volume(&id);
+                "/srv/image".to_owned()
+            }
             None => format!("{}/data", self.copy_of(container)),
             Some(_) => {
                 let rbd = format!("rbd --id quorate --pool {POOL}");

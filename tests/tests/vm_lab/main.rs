@@ -1,6 +1,6 @@
-//! The promises on real NFS, DRBD and Ceph, between separate kernels. Each test boots a lab of its own, and they run
+//! The promises on real NFS, DRBD, Ceph and iSCSI, between separate kernels. Each test boots a lab of its own, and they run
 //! one at a time. A boot takes longer than most stories, so those on NFS share three labs. CI runs only
-//! `all_storages` and `booted::readme`; each other test names its long group.
+//! `all_storages`, `booted::readme` and one story of `volumes::san_fence`; each other test names its long group.
 
 mod all_storages;
 mod backups;
@@ -21,7 +21,8 @@ use std::time::Instant;
 use tests::processes::not_run;
 use tests::vm_lab::{self, NODES, Network, Options, VmLab};
 
-const BOTH: [Network; 2] = [Network::Heartbeats, Network::Storage];
+/// The heartbeats and the storage, with both its paths.
+const BOTH: [Network; 3] = [Network::Heartbeats, Network::Storage, Network::SecondPath];
 const NO_FAULTS: [&str; 0] = [];
 
 fn with_lab(options: &Options, story: impl FnOnce(&VmLab)) {

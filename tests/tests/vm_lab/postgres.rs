@@ -1,4 +1,4 @@
-//! A Debian 13 with PostgreSQL on NFS 4.2, a mirror or Ceph, under a client that writes all the time.
+//! A Debian 13 with PostgreSQL on NFS 4.2, a mirror, Ceph or a SAN, under a client that writes all the time.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use tests::sim::random::Chance;
 use tests::vm_lab::postgres::Writer;
 use tests::vm_lab::volumes::OWN;
-use tests::vm_lab::{Options, Storages, VmLab, hold, storage};
+use tests::vm_lab::{Options, Storages, VmLab, hold, san, storage};
 
 use super::*;
 
@@ -63,6 +63,12 @@ fn postgres_loses_no_row_in_thirty_random_faults_of_rbd() {
     with_lab(&Options { postgres: true, storages: Storages::Rbd, ..Options::default() }, thirty_random_faults);
 }
 
+#[test]
+#[ignore = "tests/group postgres-san"]
+fn postgres_loses_no_row_in_thirty_random_faults_of_a_san() {
+    with_lab(&Options { postgres: true, storages: Storages::San, ..Options::default() }, thirty_random_faults);
+}
+
 fn thirty_random_faults(lab: &VmLab) {
     let seed = setting("QUORATE_SEED", 1);
     let (mut random, storages) = (Chance::new(seed, "faults"), lab.storages);
@@ -85,6 +91,7 @@ fn thirty_random_faults(lab: &VmLab) {
                     format!("power of {node} cut")
                 }
                 1 => cut(&[Network::Heartbeats]),
+                2 if storages == Storages::San => cut(&san::PATHS[..1 + random.below(2) as usize]),
                 2 => cut(&[Network::Storage]),
                 3 => cut(&BOTH),
                 4 if storages == Storages::Mirror => {

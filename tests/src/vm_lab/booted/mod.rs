@@ -15,14 +15,17 @@ use self::clock::{PATIENCE, until};
 use self::lan::{FILES, Server};
 pub use self::machine::{CARD, Machine};
 use super::records::{Ack, Records};
-use super::vm::Media;
-use super::{at_once, network, roots, shell, within};
+use super::vm::{Clock, Media, Vm};
+use super::{at_once, network, roots, san, shell, within};
 use crate::lab::namespaces::alone;
 use crate::processes::releases::Release;
-use crate::processes::{Folder, number};
+use crate::processes::{Folder, Programs, number};
 
 /// The folder of the storage `mirrored`.
 pub const MIRROR: &str = "/var/lib/quorate/mirror";
+
+/// The address of the disk array. Each of its two ports is a path.
+pub const ARRAY: &str = "10.9.1.4";
 
 /// What the machines have at their first boot.
 #[derive(Clone, Copy)]
@@ -45,6 +48,8 @@ pub enum Third {
 pub struct Booted {
     /// `m1` has the address 10.9.1.1, and so on.
     pub machines: Vec<Machine>,
+    /// With it, the cluster's storage is `san`.
+    pub array: Option<Vm>,
     pub records: Records,
     package: Option<PathBuf>,
     media: Media,
@@ -78,23 +83,46 @@ impl Booted {
         let (media, servers) = (Media { root, folder: folder.path().to_owned() }, lan::serve(folder.path()));
         let machines = (1..=count).map(|number| Machine::new(&media, number, file_systems)).collect();
         let records = Records::listen();
-        let lab = Booted { machines, records, package, media, began, _servers: servers, folder, _alone: alone };
+        let lab =
+            Booted { machines, array: None, records, package, media, began, _servers: servers, folder, _alone: alone };
         lab.note(&format!("consoles and logs are in {}", lab.folder().display()));
         lab.machines.iter().for_each(|machine| lab.reinstall(machine));
         lab.power_on(&lab.all());
         lab
     }
 
-    /// Makes a cluster with the storage `mirrored`, the network `lan` and the template `records`.
+    /// Adds the array of [`san`], whose machine has no systemd.
+    pub fn add_array(&mut self) {
+        let (folder, srv) = (self.folder().join("array"), self.folder().join("array/srv"));
+        fs::create_dir_all(&srv).expect("a folder");
+        let media = Media::new(roots::machine(), &folder, &Programs::optimized());
+        self.array = Some(Vm::new(&media, 4, 1024, Clock::Real, Some(&srv)).with_array_disk(&san::disk_in(&folder)));
+        self.power_array_on();
+    }
+
+    pub fn power_array_on(&self) {
+        let array = self.array.as_ref().expect("the lab has an array");
+        array.power_on();
+        array.await_shell();
+        san::serve(array, &[3260, 3261].map(|port| format!("{ARRAY}:{port}")));
+    }
+
+    /// Returns the name of the cluster's storage.
+    fn storage(&self) -> &'static str {
+        if self.array.is_some() { "san" } else { "mirrored" }
+    }
+
+    /// Makes a cluster with its storage, the network `lan` and the template `records`.
     pub fn form_cluster(&self, third: Third) {
         let token = join_token(&self.machines[0].run("quoratectl cluster init"));
         for machine in &self.machines[1..] {
             let only = if machine.name == "m3" && third == Third::Witness { "--only member" } else { "" };
             machine.run(&format!("quoratectl join {token} {only}"));
         }
-        let storage = self.ctl(&format!("storage add mirrored --mirror {MIRROR} --size 128MiB"));
+        let place = if self.array.is_some() { format!("--device {}", san::LUN) } else { format!("--mirror {MIRROR}") };
+        let storage = self.ctl(&format!("storage add {} {place} --size 128MiB", self.storage()));
         let is_released = !self.ctl("storage add --help").contains("--encrypt");
-        assert!(is_released || storage.contains("its traffic is encrypted"), "{storage}");
+        assert!(is_released || self.array.is_some() || storage.contains("its traffic is encrypted"), "{storage}");
         self.ctl("network add lan --bridge br0 --subnet 10.9.1.0/24 --gateway 10.9.1.254 --pool 10.9.1.100-10.9.1.199");
         let import = self.ctl(&format!("template import records --plain-http --from {FILES}/records.tar"));
         assert!(is_released || !import.contains("not every node has the template"), "{import}");
@@ -258,7 +286,7 @@ impl Booted {
         if voters.count() != self.machines.len() || status["joint"] == true {
             return Some("a machine does not vote".to_owned());
         }
-        let storage = self.json("storage show mirrored");
+        let storage = self.json(&format!("storage show {}", self.storage()));
         for node in items(&self.json("node list")["nodes"]) {
             let finding = items(&storage["storage"]["findings"]).iter().find(|it| it["node"] == node["name"]);
             if node["health"] != "NODE_HEALTH_UP" || finding.is_none_or(|it| it["usable"] != true) {
@@ -273,7 +301,7 @@ impl Booted {
     fn save_logs(&self) {
         at_once(&self.machines, |machine| {
             let script = "set +e; journalctl --sync; cat /proc/drbd; ip -brief address; systemctl --failed
-                for words in 'cluster status' 'container list' 'storage show mirrored' 'events --stale'; do
+                for words in 'cluster status' 'container list' 'storage show mirrored' 'storage show san' 'events --stale'; do
                     quoratectl --timeout 3s $words
                 done";
             let state = machine.ask(script).unwrap_or_else(|output| output);

@@ -8,6 +8,7 @@ mod readme;
 mod reinstalling;
 mod trouble;
 mod repairs;
+mod san;
 mod switching_off;
 mod site;
 mod update;
@@ -73,13 +74,25 @@ fn disks_of_a_mirror_outlive_their_machines() {
         reinstalling::disk_moves_into_a_spare_machine,
         reinstalling::new_cluster_adopts_the_current_copies,
     ];
-    tell_after(reinstalling::add_disks, Third::Witness, stories);
+    tell_after(|lab| reinstalling::add_disks(lab), Third::Witness, stories);
 }
 
-fn with_machines(count: u8, installed: Installed<'_>, story: impl FnOnce(&Booted)) {
+#[test]
+#[ignore = "tests/group machines-san"]
+fn san_outlives_its_machines() {
+    let stories = stories![
+        switching_off::poweroff_of_all_together,
+        san::cold_start_with_the_array_last,
+        san::recovery_from_an_older_state_overwrites_nothing,
+        san::new_cluster_adopts_the_containers,
+    ];
+    tell_after(san::add_array, Third::Witness, stories);
+}
+
+fn with_machines(count: u8, installed: Installed<'_>, story: impl FnOnce(&mut Booted)) {
     match vm_lab::lacks() {
         Some(reason) => not_run("", &reason),
-        None => story(&Booted::up(count, installed)),
+        None => story(&mut Booted::up(count, installed)),
     }
 }
 
@@ -89,7 +102,7 @@ fn tell(third: Third, stories: &[Story<Booted>]) {
 }
 
 /// Like [`tell`], with a step before the cluster is formed.
-fn tell_after(prepare: fn(&Booted), third: Third, stories: &[Story<Booted>]) {
+fn tell_after(prepare: fn(&mut Booted), third: Third, stories: &[Story<Booted>]) {
     let stories = wanted(stories);
     if stories.is_empty() {
         return;

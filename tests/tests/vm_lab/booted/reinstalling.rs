@@ -46,6 +46,14 @@ pub fn both_nodes_are_reinstalled(lab: &Booted) {
     nodes(lab).into_iter().for_each(mount_disk);
     assert_mounts_by_hand(lab, lab.machine("m1"));
 
+    recover_on_the_witness(lab);
+    assert_says(&witness.run("quoratectl node remove m1 --plan"), "join-token --for m1");
+    bring_nodes_back(lab);
+}
+
+/// Makes the witness the only member, and confirms that both nodes are down.
+pub fn recover_on_the_witness(lab: &Booted) {
+    let witness = lab.machine("m3");
     let plan = witness
         .run("systemctl stop quorated; quorated recover plan --data-dir /var/lib/quorate/member --out plan.json");
     let digest = plan.split_whitespace().skip_while(|word| *word != "--digest").nth(1).expect("it prints a digest");
@@ -53,7 +61,9 @@ pub fn both_nodes_are_reinstalled(lab: &Booted) {
     for machine in nodes(lab) {
         witness.await_success(&format!("quoratectl node confirm-down {} --i-verified --reason test", machine.name));
     }
-    assert_says(&witness.run("quoratectl node remove m1 --plan"), "join-token --for m1");
+}
+
+pub fn bring_nodes_back(lab: &Booted) {
     for machine in nodes(lab) {
         follow(lab, "Reinstall a machine", machine, |line| !line.contains("remove-member"));
     }
@@ -114,7 +124,7 @@ pub fn new_cluster_adopts_the_current_copies(lab: &Booted) {
     lab.ctl("container restart one --wait");
 }
 
-fn nodes(lab: &Booted) -> [&Machine; 2] {
+pub fn nodes(lab: &Booted) -> [&Machine; 2] {
     ["m1", "m2"].map(|name| lab.machine(name))
 }
 

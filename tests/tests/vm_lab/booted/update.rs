@@ -14,7 +14,7 @@ const BASELINE: u64 = 15;
 fn update_takes_a_released_cluster_through_packages_and_reboots() {
     releases::last_up_to(BASELINE, "an update from 0.4.0", |release| {
         // A lab keeps its thread in its network namespace.
-        at_once(&[release], |release| with_machines(3, Installed::Released(release), update_all));
+        at_once(&[release], |release| with_machines(3, Installed::Released(release), |lab| update_all(lab)));
     });
 }
 

@@ -1,4 +1,4 @@
-//! Everything that containers do, on the kinds mirror and rbd alike.
+//! Everything that containers do, on the kinds mirror, rbd and san alike.
 
 use std::time::{Duration, Instant};
 
@@ -223,4 +223,22 @@ fn mirror_has_undelete_and_rescue() {
 #[ignore = "tests/group ceph-features"]
 fn rbd_has_undelete_and_rescue() {
     with_lab(&Options { storages: Storages::Rbd, ..Options::relaxed() }, comes_back);
+}
+
+#[test]
+#[ignore = "tests/group san-features"]
+fn san_has_snapshots_clones_backups_and_growth() {
+    with_lab(&Options { storages: Storages::San, ..Options::relaxed() }, keeps_files);
+}
+
+#[test]
+#[ignore = "tests/group san-features"]
+fn san_takes_and_gives_containers() {
+    with_lab(&Options { storages: Storages::San, ..Options::relaxed() }, moves_between_storages);
+}
+
+#[test]
+#[ignore = "tests/group san-features"]
+fn san_has_undelete_and_rescue() {
+    with_lab(&Options { storages: Storages::San, ..Options::relaxed() }, comes_back);
 }

@@ -1,4 +1,4 @@
-//! The kinds mirror and rbd: the short run of each, and in the modules everything else.
+//! The kinds mirror, rbd and san: the short run of each, and in the modules everything else.
 
 mod busy_backups;
 mod ceph_faults;
@@ -9,9 +9,12 @@ mod encryption;
 mod features;
 mod mirror_failures;
 mod power_cuts;
+mod san;
+mod san_fence;
 
 use std::time::Duration;
 
+use tests::vm_lab::vm::Vm;
 use tests::vm_lab::volumes::OWN;
 use tests::vm_lab::{PATIENCE, Storages, failover, within};
 

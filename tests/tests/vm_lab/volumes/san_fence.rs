@@ -1,0 +1,232 @@
+//! The fence of a SAN. In each trial node-1 writes, node-2 takes the container over, and node-1 returns. A checksum of
+//! the LUN shows late writes, which e2fsck would miss. The last trial has no fence, and must show them.
+
+use tests::vm_lab::hold;
+use tests::vm_lab::san::{LUN, PATHS};
+
+use super::*;
+
+/// A container that has failed over from node-1, and is stopped.
+struct Takeover<'a> {
+    lab: &'a VmLab,
+    name: &'a str,
+    old_key: String,
+    checksum: u64,
+}
+
+impl<'a> Takeover<'a> {
+    /// Starts a writer on node-1, and causes `fault`.
+    fn after(lab: &'a VmLab, name: &'a str, options: &str, fault: impl FnOnce(&Vm)) -> Takeover<'a> {
+        NODES.iter().for_each(|node| lab.await_paths(node, 2));
+        lab.run_writer(name, OWN, &format!("--preferred-owner node-1 {options}"));
+        let (old_key, epoch) = (lab.await_key(OWN, "node-1", |_| true), lab.records.more(name, 10).epoch);
+        assert_eq!(lab.node_of(name), "node-1");
+        fault(lab.node("node-1"));
+        lab.records.first(name, |ack| ack.epoch > epoch);
+        lab.records.more(name, 10);
+        lab.ctl(&format!("container stop {name} --wait"));
+        // The stop changes its definition on the LUN.
+        hold(8);
+        Takeover { lab, name, old_key, checksum: lab.checksum_of_luns() }
+    }
+
+    /// Gives node-1 its paths back, and time to send what it has queued.
+    fn return_paths(&self) {
+        self.lab.node("node-1").heal(&PATHS);
+        self.lab.node("node-1").run("until ! grep -qv running /sys/block/sd*/device/state; do sleep 1; done");
+        hold(12);
+    }
+
+    fn return_heartbeats(&self) {
+        self.lab.node("node-1").heal(&[Network::Heartbeats]);
+        self.lab.await_key(OWN, "node-1", |key| key != self.old_key);
+        self.lab.await_node("node-1");
+    }
+
+    /// Checks that nothing has landed, that every record is there, and that node-1 works again.
+    #[track_caller]
+    fn judge(self) {
+        let Takeover { lab, name, .. } = self;
+        within(PATIENCE, "node-1 has cleared its mount and its old gate away", || {
+            let left = lab.node("node-1").run("ls /run/quorate/agent/volumes; dmsetup ls | grep quorate-");
+            (left.lines().count() == 1).then_some(())
+        });
+        assert_eq!(lab.checksum_of_luns(), self.checksum, "late writes of {name} have landed");
+        lab.ctl(&format!("container start {name} --wait"));
+        if lab.node_of(name) != "node-1" {
+            lab.ctl(&format!("container move {name} --to node-1 --restart"));
+        }
+        lab.records.more(name, 5);
+        assert_eq!(lab.faults_of_volume(name), NO_FAULTS);
+    }
+}
+
+/// Keeps writing to the container's volume from outside, where no guard stops it.
+fn write_beside(lab: &VmLab, container: &str) {
+    let write = "while [ ! -e /run/enough ]; do dd if=/dev/urandom of=beside bs=4k count=1 oflag=direct conv=notrunc || sleep 0.1; done";
+    let folder = lab.data_of(container);
+    lab.node("node-1").run(&format!("rm -f /run/enough; (cd {folder}; set +e; {write}) >/dev/null 2>&1 &"));
+}
+
+fn stop_writing_beside(lab: &VmLab) {
+    lab.node("node-1").run("touch /run/enough");
+}
+
+pub fn node_is_cut_off(lab: &VmLab) {
+    let takeover = Takeover::after(lab, "cut-off", "", |node| node.cut(&BOTH));
+    assert_says(&lab.events("san-key-gone").concat(), "node-2 has preempted it");
+    takeover.return_paths();
+    takeover.return_heartbeats();
+    takeover.judge();
+}
+
+/// Its old mount lasts until it has a new key, and only then sends its dirty pages.
+fn paused_node_gets_a_new_key_before_it_unmounts(lab: &VmLab) {
+    let takeover = Takeover::after(lab, "paused", "--on-quorum-loss pause", |node| {
+        let dirty =
+            "exec 3>dirty; while [ ! -e /run/enough ]; do echo $RANDOM >&3; sleep 1; done; sync -f .; sync dirty";
+        node.run(&format!("rm -f /run/enough; (cd {}; set +e; {dirty}) >/dev/null 2>&1 &", lab.data_of("paused")));
+        node.cut(&[Network::Heartbeats]);
+    });
+    takeover.return_heartbeats();
+    stop_writing_beside(lab);
+    takeover.judge();
+}
+
+/// It also logs in on a further path, which must not bring its key back.
+fn node_is_preempted_while_it_writes_and_adds_a_path(lab: &VmLab) {
+    let takeover = Takeover::after(lab, "writing", "", |node| {
+        lab.on_session("node-1", PATHS[1], "--logout");
+        write_beside(lab, "writing");
+        node.cut(&[Network::Heartbeats]);
+    });
+    lab.on_session("node-1", PATHS[1], "--login");
+    lab.await_paths("node-1", 2);
+    takeover.return_heartbeats();
+    hold(3);
+    stop_writing_beside(lab);
+    takeover.judge();
+}
+
+fn new_holder_leaves_before_the_old_one_returns(lab: &VmLab) {
+    let takeover = Takeover::after(lab, "left", "", |node| node.cut(&BOTH));
+    lab.node("node-2").run("quorate-agent leave; iscsiadm -m node --logout");
+    lab.node("node-2").power_off();
+    takeover.return_paths();
+    takeover.return_heartbeats();
+    takeover.judge();
+    lab.boot("node-2");
+}
+
+fn array_reboots_with_its_keys(lab: &VmLab) {
+    let takeover = Takeover::after(lab, "rebooted", "", |node| node.cut(&BOTH));
+    lab.restart_server();
+    lab.await_paths("node-2", 2);
+    takeover.return_paths();
+    takeover.return_heartbeats();
+    lab.await_node("node-2");
+    takeover.judge();
+    assert_eq!(lab.events("san-reservation-lost"), NO_FAULTS);
+}
+
+/// node-1 has kept its heartbeats, so it knows that its key is revoked, and has shut its gate.
+fn array_forgets_its_keys(lab: &VmLab) {
+    let takeover = Takeover::after(lab, "forgotten", "", |node| node.cut(&PATHS));
+    assert_says(&lab.events("san-key-revoked").concat(), "node-1 has lost the storage");
+    within(PATIENCE, "node-1 has shut its gate", || {
+        (!lab.node("node-1").run("dmsetup table | grep 'gate.*linear' || true").contains("gate")).then_some(())
+    });
+    // node-2 must not reserve the LUN anew before node-1 has had its chance.
+    lab.node("node-2").cut(&PATHS);
+    lab.server.run("rm /var/target/pr/*; sync");
+    lab.restart_server();
+    takeover.return_paths();
+    lab.node("node-2").heal(&PATHS);
+    takeover.return_heartbeats();
+    within(PATIENCE, "node-2 replaces its key", || {
+        lab.events("san-key-revoked").concat().contains("the key of node-2").then_some(())
+    });
+    lab.await_node("node-2");
+    takeover.judge();
+}
+
+fn lost_reservation_is_an_alarm_and_loses_no_record(lab: &VmLab) {
+    lab.run_writer("released", OWN, "");
+    let epoch = lab.records.more("released", 5).epoch;
+    clear_reservation(lab, "node-2");
+    await_alarm(lab, "has lost its reservation");
+    within(PATIENCE, "the wait explains itself", || {
+        lab.ctl("container why released").contains("60 s to pass").then_some(())
+    });
+    lab.records.first("released", |ack| ack.epoch > epoch);
+    assert_eq!(lab.faults_of_volume("released"), NO_FAULTS);
+}
+
+/// Removes all keys, and with them the reservation.
+fn clear_reservation(lab: &VmLab, node: &str) {
+    let key = lab.await_key(OWN, node, |_| true);
+    let path = format!("/dev/$(ls /sys/block/$(basename $(realpath {LUN}))/slaves | head -n 1)");
+    lab.node(node)
+        .run(&format!("for _ in 1 2 3; do sg_persist -n --out --clear --param-rk={key} {path} && break; done"));
+}
+
+/// The preempt cannot end while the array's disk holds a write of node-1.
+fn write_is_stalled_inside_the_array(lab: &VmLab) {
+    let holder = || {
+        let volumes = lab.json(&format!("storage show {OWN}"))["storage"]["lun"]["volumes"].take();
+        volumes.as_array().and_then(|all| all.iter().find(|it| it["name"] == "stalled").map(|it| it["holder"].clone()))
+    };
+    let takeover = Takeover::after(lab, "stalled", "", |node| {
+        lab.server.run("DM_DISABLE_UDEV=1 dmsetup suspend --nolockfs lun0");
+        hold(1);
+        node.cut(&BOTH);
+        within(PATIENCE, "its key is revoked", || lab.events("san-key-revoked").pop());
+        let before = lab.checksum_of_luns();
+        hold(12);
+        assert_eq!(holder(), Some("node-1".into()), "its write is still to come");
+        lab.server.run("DM_DISABLE_UDEV=1 dmsetup resume lun0");
+        within(PATIENCE, "that write lands", || (lab.checksum_of_luns() != before).then_some(()));
+    });
+    println!("{:?}", lab.events("san-key-gone"));
+    takeover.return_paths();
+    takeover.return_heartbeats();
+    takeover.judge();
+}
+
+/// Without the reservation, the trials above must fail. No agent may reserve it anew meanwhile.
+fn unfenced_node_writes_late(lab: &VmLab) {
+    let takeover = Takeover::after(lab, "unfenced", "", |node| node.cut(&BOTH));
+    NODES.iter().for_each(|node| drop(lab.node(node).run("pkill -STOP -f '^quorate-agent run'")));
+    clear_reservation(lab, "node-2");
+    takeover.return_paths();
+    assert_ne!(lab.checksum_of_luns(), takeover.checksum, "the trials cannot see late writes");
+}
+
+#[test]
+fn san_takes_no_late_write_of_a_node_that_is_cut_off() {
+    with_own(Storages::San, node_is_cut_off);
+}
+
+#[test]
+#[ignore = "tests/group san-fence"]
+fn san_takes_no_late_write_of_a_node_that_returns() {
+    let stories = stories![
+        paused_node_gets_a_new_key_before_it_unmounts,
+        node_is_preempted_while_it_writes_and_adds_a_path,
+        new_holder_leaves_before_the_old_one_returns,
+        unfenced_node_writes_late,
+    ];
+    tell(&Options { storages: Storages::San, ..Options::default() }, stories);
+}
+
+#[test]
+#[ignore = "tests/group san-fence"]
+fn san_takes_no_late_write_when_its_array_fails() {
+    let stories = stories![
+        array_reboots_with_its_keys,
+        array_forgets_its_keys,
+        lost_reservation_is_an_alarm_and_loses_no_record,
+        write_is_stalled_inside_the_array,
+    ];
+    tell(&Options { storages: Storages::San, ..Options::default() }, stories);
+}
