@@ -110,7 +110,7 @@ impl VmLab {
         let script = rest.split("```").nth(1).and_then(|block| block.strip_prefix("sh\n")).expect("it has a script");
         let (_, script) = script.split_once('\n').expect("its first line sets the variables");
         self.server.run(&format!(
-            "export DM_DISABLE_UDEV=1; lun=/dev/mapper/lun0 id={id}
+            "export DM_DISABLE_UDEV=1; lun=/dev/vdd id={id}
             {script}
             rm -f /srv/image; e2image -arf /dev/mapper/rescued /srv/image 2>&1; dmsetup remove --retry rescued"
         ));

@@ -26,7 +26,8 @@ const KINDS: &str = "\
     node-intent-changed node-joined node-registered node-removed node-role-changed node-secret-renewed \
     notification-target-changed notification-target-removed path-back path-lost rebalance-begun rebalance-ended \
     reboot-expected reboot-overdue rehearsal-begun rehearsal-passed requested restart-needed run-begun run-done \
-    run-failed run-interrupted service-added service-changed service-member-changed service-member-in \
+    run-failed run-interrupted san-key-gone san-key-revoked san-labels-read san-path-back san-path-lost \
+    san-reservation-lost service-added service-changed service-member-changed service-member-in \
     service-member-out service-removed settings-changed shutdown-begun shutdown-done storage-back storage-changed \
     storage-lost storage-marked storage-registered storage-removed template-brought template-not-brought \
     template-registered template-removed token-added token-removed update-changed update-failed update-step \

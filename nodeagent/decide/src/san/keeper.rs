@@ -11,6 +11,9 @@ use planted::planted;
 /// Time for which an array is trusted to end the writes that it had accepted: twice Linux's time limit for a command.
 pub const WRITES_END_WITHIN: Span = Span::seconds(60);
 
+/// Pause after a registration that has failed. Each try costs a key and an entry of the log.
+const TRIED_AGAIN_AFTER: Span = Span::seconds(5);
+
 /// One LUN, as one node reaches it. A command returns false if it has failed, and `None` if it got no answer.
 pub trait Array {
     fn now(&self) -> Moment;
@@ -57,6 +60,8 @@ pub struct Keeper {
     given_up: Option<(u64, bool)>,
     /// The result for each key that it is to remove, and the time since which that key has been absent.
     removals: BTreeMap<u64, (RemovalProof, Moment)>,
+    /// The time at which it has last given up a key without having used it.
+    failed_at: Option<Moment>,
     /// The result of the last reading.
     pub registrations: Option<Registrations>,
 }
@@ -86,6 +91,7 @@ impl Keeper {
         {
             return;
         }
+        let is_pausing = self.failed_at.is_some_and(|at| array.now() < at + TRIED_AGAIN_AFTER);
         match (gate, order.key.filter(|key| self.given_up() != Some(*key))) {
             (Some(key), _) if may_change_keys => self.remove_keys(order, key, &[], array),
             (Some(_), _) => {}
@@ -93,7 +99,7 @@ impl Keeper {
             (None, Some(key)) if order.is_live && !planted!("live-key-is-registered-again") => {
                 self.given_up = Some((key, false));
             }
-            (None, Some(key)) if may_change_keys => self.register_key(order, key, array),
+            (None, Some(key)) if may_change_keys && !is_pausing => self.register_key(order, key, array),
             (None, _) => self.registrations = array.read_keys(),
         }
     }
@@ -128,7 +134,7 @@ impl Keeper {
                 Some(false) => {}
                 None => {
                     // The command may still arrive, even after this key has been preempted.
-                    self.given_up = Some((key, false));
+                    (self.given_up, self.failed_at) = (Some((key, false)), Some(array.now()));
                     return;
                 }
             }
@@ -139,7 +145,7 @@ impl Keeper {
 
         let is_fenced = self.registrations.as_ref().is_some_and(|found| found.is_reserved && found.keys.contains(&key));
         if is_fenced && !registered.is_empty() && !array.open_gate(key, &registered) {
-            self.given_up = Some((key, false));
+            (self.given_up, self.failed_at) = (Some((key, false)), Some(array.now()));
         }
     }
 

@@ -19,7 +19,8 @@ impl Commands<'_> {
     fn begin(&mut self) -> Option<&mut Kernel> {
         let world = &mut *self.world;
         if world.tick < FAULTS && world.agents[self.node].run == self.run && world.chance.one_in(world.pause_every) {
-            for _ in 0..*world.chance.pick(&[1, 2, 5, 10, 20, 40, 150, 700]) {
+            let until = FAULTS.min(world.tick + world.chance.pick(&[1, 2, 5, 10, 20, 40, 150, 700]));
+            while world.tick < until {
                 world.advance();
             }
         }

@@ -99,7 +99,7 @@ pub fn run(seed: u64, is_traced: bool) -> Verdict {
         broken,
     };
     world.create_container();
-    while world.broken.is_none() && (world.tick < FAULTS || !world.has_recovered()) {
+    while world.broken.is_none() && (world.tick < FAULTS || world.trouble().is_some()) {
         world.advance();
     }
     let violation = world.broken.map(|(oracle, what)| Violation { at: world.tick * TICK_MS * MS, oracle, what });
@@ -218,6 +218,10 @@ impl World {
 
     /// Recovers once at most, so that the volumes which the log forgets do not fill the LUN.
     fn back_up_or_recover(&mut self) -> &'static str {
+        // A node that a backup does not know as registered would wait for an operator.
+        if self.backup.is_none() && (0..NODES).any(|node| self.log.incarnation(node).is_none()) {
+            return "sees no backup of the log";
+        }
         let backup = self.backup.get_or_insert_with(|| self.log.state.clone());
         if backup.revision() >= self.log.state.revision() || backup.generation() != self.log.state.generation() {
             return "sees a backup of the log";
@@ -279,7 +283,9 @@ impl World {
             let _ = self.log.commit(Command::San(SanCommand::Report { node: id_of(node), incarnation, report }));
             let after = self.log.state.luns().next().cloned();
             if let Some(lun) = after.filter(|lun| Some(lun) != before.as_ref()) {
-                self.note(node, || format!("has reported: {:?} {:x?} {:x?}", lun.phase, lun.keys, lun.volumes));
+                let keys = lun.keys.iter().map(|it| (it.key, it.stage, it.preempter));
+                let holds = lun.volumes.iter().map(|it| (it.volume, it.hold));
+                self.note(node, || format!("has reported: {:x?} {:x?}", Vec::from_iter(keys), Vec::from_iter(holds)));
             }
         }
     }
@@ -317,23 +323,27 @@ impl World {
         let late_write = self.lun.late_write.map(|write| ("NoLateWrite", format!("{write:x?} has landed")));
         let invariant = self.log.violation.clone().map(|what| ("Invariants", what));
         let is_late = self.tick >= FAULTS + RECOVERY;
-        let standstill = is_late.then(|| ("SanRecovers", format!("{:x?}", self.log.state.luns().next())));
+        let standstill = is_late.then(|| self.trouble()).flatten().map(|what| ("SanRecovers", what));
         self.broken = self.broken.take().or(late_write).or(invariant).or(standstill);
     }
 
-    fn has_recovered(&self) -> bool {
+    /// Returns what is left of the faults.
+    fn trouble(&self) -> Option<String> {
+        let lun = self.log.state.luns().next()?;
         let runs_on = |node: usize, volume: VolumeId| {
             let mount = self.agents[node].mounts.get(&volume).filter(|mount| !mount.has_failed);
             mount.is_some_and(|mount| Some(mount.epoch) == self.epoch_on(node, volume))
         };
-        let is_settled = |lun: &Arc<cluster::Lun>| {
-            let has_key =
-                |node: usize| lun.live_key_of(id_of(node)).is_some_and(|key| self.lun.keys[node] == [Some(key); PATHS]);
-            (0..NODES).all(has_key) && lun.revoked_keys().next().is_none()
-        };
-        self.log.state.containers().all(|it| (0..NODES).any(|node| runs_on(node, it.id.into())))
-            && self.log.state.luns().all(is_settled)
-            && self.lun.stalled.is_empty()
+        let lacks_key =
+            |node: &usize| lun.live_key_of(id_of(*node)).is_none_or(|key| self.lun.keys[*node] != [Some(key); PATHS]);
+        if let Some(node) = (0..NODES).find(lacks_key) {
+            return Some(format!("node-{} has the keys {:x?}", node + 1, self.lun.keys[node]));
+        }
+        if let Some(idle) = self.log.state.containers().find(|it| !(0..NODES).any(|node| runs_on(node, it.id.into()))) {
+            return Some(format!("{} is {:?}", idle.id, idle.placement));
+        }
+        let revoked = lun.revoked_keys().next().map(|key| format!("{key:x?} stays"));
+        revoked.or_else(|| self.lun.stalled.first().map(|_| "a write is stalled".to_owned()))
     }
 }
 

@@ -61,14 +61,19 @@ fn unsafe_luns_are_refused_and_left_as_they_are(lab: &VmLab) {
     );
     assert_refuses(lab, "/dev/nvme0n1", "is an NVMe device");
 
-    for _ in 0..2 {
-        assert_says(&lab.ctl(&format!("{ADD_SPARE} {forced}")), "2 of 2 up");
-    }
+    assert_says(&lab.ctl(&format!("{ADD_SPARE} {forced}")), "2 of 2 up");
+    let formatted = lab.checksum_of_luns();
+    assert_says(&lab.try_ctl(&format!("{ADD_SPARE} {forced}")).expect_err("it exists"), "exists already");
+    assert_eq!(lab.checksum_of_luns(), formatted);
     assert_says(&node.run(&format!("blkid -p {SPARE_LUN}")), "PTTYPE=\"gpt\"");
     lab.ctl("storage remove spare");
     within(PATIENCE, "the keys are gone", || {
         node.run(&on_spare("--in --read-keys")).contains("NO registered reservation keys").then_some(())
     });
+
+    // Its header outlasts another use.
+    node.run(&format!("mkswap -f {SPARE_LUN} 2>&1"));
+    assert_refuses(lab, SPARE_LUN, "it holds data of type swap");
 }
 
 fn equal_initiator_names_are_refused(lab: &VmLab) {

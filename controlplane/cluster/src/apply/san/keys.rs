@@ -14,6 +14,8 @@ use crate::query::volumes::san;
 
 /// Time after which another node takes the task of a preempter that has no result, for example because it has no path.
 const PREEMPTED_WITHIN: Span = Span::seconds(10);
+/// The same once it has found the key absent. It has to wait 60 s then, and may lose its paths meanwhile.
+const WAITED_WITHIN: Span = Span::seconds(90);
 /// Time for which a key that is gone may still be in the reports of nodes, which read the keys every second.
 const SEEN_FOR: Span = Span::seconds(30);
 
@@ -123,8 +125,7 @@ impl Step<'_> {
             return;
         }
         for key in lun.keys.iter_mut().filter(|it| it.stage == KeyStage::Revoked && it.preempter != Some(node)) {
-            // A preempter that has seen the key absent needs no path for the rest.
-            let is_at_work = key.is_absent || !self.has_lasted(key, PREEMPTED_WITHIN);
+            let is_at_work = !self.has_lasted(key, if key.is_absent { WAITED_WITHIN } else { PREEMPTED_WITHIN });
             if key.preempter.is_some_and(|other| san::is_up(self.state, other) && is_at_work) {
                 continue;
             }
@@ -146,9 +147,9 @@ impl Step<'_> {
         self.add_key(lun, Lun::key_from(Lun::KEY_PREFIX, unique), Some(node));
     }
 
-    /// Forgets the keys that are gone, once their nodes have shut their gates.
+    /// Forgets the keys that are gone. The last one of a node stays, because its gate may still be open.
     pub(super) fn forget_keys(&self, lun: &mut Lun) {
-        let is_replaced = |node: NodeId| self.state.node(node).is_none() || lun.live_key_of(node).is_some();
+        let is_replaced = |node: NodeId| self.state.node(node).is_none() || lun.key_of(node).is_some();
         let is_over = |key: &&LunKey| {
             key.stage == KeyStage::Gone && self.has_lasted(key, SEEN_FOR) && key.node.is_none_or(is_replaced)
         };

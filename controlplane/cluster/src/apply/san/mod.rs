@@ -164,7 +164,7 @@ impl Step<'_> {
     pub(super) fn check_lun_removal(&self, storage: &Name) -> Result<(), Rejected> {
         let Some(lun) = self.state.lun(storage) else { return Ok(()) };
         let mut nodes = lun.keys.iter().filter_map(|key| self.state.node(key.node?));
-        match nodes.find(|node| node.up().is_none() && lun.key_of(node.id).is_none()) {
+        match nodes.find(|node| node.up().is_none() && lun.live_key_of(node.id).is_none()) {
             None => Ok(()),
             Some(node) => Err(wrong_state(format!(
                 "{} may still have writes queued for storage {storage}, which only its reservation keeps out; bring that \

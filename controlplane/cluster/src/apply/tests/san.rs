@@ -126,6 +126,33 @@ fn the_volume_of_a_lost_node_waits_until_its_key_is_gone_and_says_so() {
 }
 
 #[test]
+fn a_preempter_that_never_ends_its_wait_is_replaced() {
+    let mut site = Site::with_labels(Vec::new());
+    let stray = Lun::key_from(Lun::KEY_PREFIX, 1 << 20);
+    site.report(ONE, |report| report.keys_seen = vec![stray]);
+    site.report(ONE, |report| report.removals = vec![KeyRemoval { key: stray, proof: RemovalProof::Absent }]);
+    for (seconds, preempter) in [(70, ONE), (20, TWO)] {
+        site.0.pass(Span::seconds(seconds));
+        site.report(TWO, |_| {});
+        assert_eq!(site.lun().key(stray).unwrap().preempter, Some(preempter));
+    }
+}
+
+#[test]
+fn keys_that_never_become_live_do_not_pile_up() {
+    let mut site = Site::with_labels(Vec::new());
+    for _ in 0..50 {
+        let key = site.lun().key_of(ONE).unwrap().key;
+        site.report(ONE, |report| report.given_up = report.key.take());
+        site.report(ONE, |report| {
+            (report.key, report.removals) = (None, vec![KeyRemoval { key, proof: RemovalProof::Replaced }]);
+        });
+        site.0.pass(Span::seconds(10));
+    }
+    assert!(site.lun().keys.len() < 8, "{:?}", site.lun().keys);
+}
+
+#[test]
 fn a_lun_is_not_removed_while_a_preempted_node_is_away() {
     let mut site = Site::with_labels(Vec::new());
     let key = site.lun().live_key_of(ONE);

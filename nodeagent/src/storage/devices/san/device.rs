@@ -12,6 +12,7 @@ use rustix::fs::OFlags;
 
 use super::super::{run, size_of};
 use super::error::SanError;
+use super::gpt;
 use super::labels::{self, Header};
 use crate::storage::block::paths::{self, DevicePath};
 use crate::storage::block::{device, loop_device, mapper, registrations};
@@ -116,6 +117,12 @@ impl Device {
 
     pub fn header(&self) -> io::Result<Option<Header>> {
         self.on_any_path(|path| labels::read_header(&open_direct(path.node(), false)?))
+    }
+
+    /// Returns the header, unless the LUN has had another use since its format.
+    pub fn intact_header(&self) -> io::Result<Option<Header>> {
+        let is_ours = self.on_any_path(|path| gpt::is_ours(&open_direct(path.node(), false)?, self.block_bytes()))?;
+        if is_ours { self.header() } else { Ok(None) }
     }
 
     /// Errs if a key would not fence this node, or a gate would keep multipathd from its paths.

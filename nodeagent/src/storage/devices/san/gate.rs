@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::path::PathBuf;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
 
 use cluster::{Lun, Moment, Name};
 use decide::san::{Array, Registrations};
@@ -59,6 +60,7 @@ impl RealArray {
         format!("{PREFIX}{}.gate.{key:x}", self.storage)
     }
 
+    /// The note is a symbolic link to the path's name, which needs no room on a full tmpfs.
     fn note(&self, key: u64) -> PathBuf {
         self.run_dir.join(self.gate_name(key))
     }
@@ -71,7 +73,9 @@ impl RealArray {
                 continue;
             };
             match mapper::status(&name) {
-                Ok(status) if status.kind == "linear" => return Ok(Some(key)),
+                Ok(status) if status.kind == "linear" && has_lun(&status.device) => return Ok(Some(key)),
+                // Without multipathd, a LUN that returns may be another device.
+                Ok(status) if status.kind == "linear" => mapper::shut(&name)?,
                 // An agent has ended while it opened or shut this gate.
                 Ok(_) => mapper::remove(&name)?,
                 Err(error) if mapper::list()?.contains(&name) => return Err(error),
@@ -95,7 +99,7 @@ impl RealArray {
 
     /// Follows a LUN that has grown. Returns the number of extents behind the gate.
     pub fn resize(&self, gate: &Gate) -> u32 {
-        let is_small = |lun: &&Device| size_of(&gate.device) < bytes_of(lun) && !self.note(gate.key).exists();
+        let is_small = |lun: &&Device| size_of(&gate.device) < bytes_of(lun) && !self.note(gate.key).is_symlink();
         if let Some(lun) = self.device.as_ref().filter(is_small) {
             has_worked("grow the gate of a LUN", self.map(gate.key, lun));
         }
@@ -107,6 +111,12 @@ impl RealArray {
     }
 }
 
+/// Returns false if the kernel has removed the device beneath the gate.
+fn has_lun(gate: &Path) -> bool {
+    let beneath = fs::read_dir(loop_device::settings(gate).join("slaves"));
+    beneath.map_or(true, |entries| entries.flatten().any(|entry| entry.path().exists()))
+}
+
 fn bytes_of(lun: &Device) -> u64 {
     u64::from(lun.extents() + 1) * Lun::EXTENT_BYTES
 }
@@ -114,7 +124,9 @@ fn bytes_of(lun: &Device) -> u64 {
 /// Returns a key to a path that refuses writes although it is registered. LIO does that after the registration of the
 /// path's previous session was preempted. Such a path does not hold the reservation, so that stays.
 fn renew_if_refused(path: &DevicePath, key: u64) -> io::Result<()> {
-    if can_write(path)? || device::take_back(path, key) && device::try_register(path, key) == Some(true) {
+    // Any other error is for multipathd, and for the check of the storage.
+    if can_write(path).unwrap_or(true) || device::take_back(path, key) && device::try_register(path, key) == Some(true)
+    {
         return Ok(());
     }
     Err(io::Error::other(format!("{} refuses writes", path.name)))
@@ -158,7 +170,7 @@ impl Array for RealArray {
 
     fn suspend_gate(&mut self, key: u64, path: &str) -> bool {
         let is_noted = self.unfinished_path(key).is_some_and(|noted| noted == path);
-        let noted = if is_noted { Ok(()) } else { fs::write(self.note(key), path) };
+        let noted = if is_noted { Ok(()) } else { symlink(path, self.note(key)) };
         has_worked("suspend the gate of a LUN", noted.and_then(|()| mapper::suspend(&self.gate_name(key))))
     }
 
@@ -172,8 +184,7 @@ impl Array for RealArray {
     }
 
     fn unfinished_path(&mut self, key: u64) -> Option<String> {
-        // The note is empty only before the gate is suspended.
-        fs::read_to_string(self.note(key)).ok().filter(|path| !path.is_empty())
+        Some(fs::read_link(self.note(key)).ok()?.to_string_lossy().into_owned())
     }
 
     fn paths(&mut self) -> Vec<String> {

@@ -1,6 +1,5 @@
-//! Writes a GUID partition table with one partition over the whole LUN, so that no installer takes it for empty. Nothing
-//! reads it back. Source: UEFI Specification 2.10, chapter 5. A partitioning program would be one more package on every
-//! node.
+//! Writes a GUID partition table with one partition over the whole LUN, so that no installer takes it for empty.
+//! Source: UEFI Specification 2.10, chapter 5. A partitioning program would be one more package on every node.
 
 use std::fs::File;
 use std::io;
@@ -21,7 +20,24 @@ const MBR_SIGNATURE_AT: usize = 510;
 const ENTRY_NAME_AT: usize = 56;
 const HEADER_CHECKSUM_AT: usize = 16;
 
-/// Replaces the first and the last MiB, which also removes the signatures of whatever was there.
+/// File systems, partition tables, LVM and RAID have their signatures within so many bytes of an end of the LUN, also if
+/// they lie in a partition.
+const SIGNATURES_WITHIN: usize = 8 << 20;
+
+pub fn is_empty(lun: &File, bytes: u64) -> io::Result<bool> {
+    let is_zeros = |at| Ok::<_, io::Error>(Blocks::read(lun, at, SIGNATURES_WITHIN)?.iter().all(|byte| *byte == 0));
+    Ok(is_zeros(0)? && is_zeros(bytes - SIGNATURES_WITHIN as u64)?)
+}
+
+/// Whether the first MiB still has our partition and nothing after it. The header lies too far inside to show that the
+/// LUN has had another use since. `wipefs` alone removes no entry, and so does not count as one.
+pub fn is_ours(lun: &File, block_bytes: u64) -> io::Result<bool> {
+    let front = Blocks::read(lun, 0, GPT_BYTES as usize)?;
+    let (entry, rest) = front[2 * block_bytes as usize..].split_at(ENTRY_BYTES as usize);
+    Ok(entry.starts_with(&PARTITION_TYPE.to_bytes_le()) && rest.iter().all(|byte| *byte == 0))
+}
+
+/// Also removes the signatures of whatever was there.
 pub fn write(lun: &File, bytes: u64, block_bytes: u64) -> io::Result<()> {
     let (last, margin) = (bytes / block_bytes - 1, GPT_BYTES / block_bytes);
     let usable = [margin, last - margin].map(u64::to_le_bytes).concat();
@@ -42,7 +58,7 @@ pub fn write(lun: &File, bytes: u64, block_bytes: u64) -> io::Result<()> {
         header
     };
     let put = |blocks: &mut Blocks, at: usize, content: &[u8]| blocks[at..][..content.len()].copy_from_slice(content);
-    let (block, room) = (block_bytes as usize, GPT_BYTES as usize);
+    let (block, room) = (block_bytes as usize, SIGNATURES_WITHIN);
 
     let mut front = Blocks::zeroed(room);
     let covered = u32::try_from(last).unwrap_or(u32::MAX).to_le_bytes();
@@ -55,7 +71,7 @@ pub fn write(lun: &File, bytes: u64, block_bytes: u64) -> io::Result<()> {
     put(&mut back, room - block, &header(last, 1, last - entries.len() as u64 / block_bytes));
     put(&mut back, room - block - entries.len(), &entries);
 
-    lun.write_all_at(&back, bytes - GPT_BYTES)?;
+    lun.write_all_at(&back, bytes - room as u64)?;
     lun.write_all_at(&front, 0)?;
     lun.sync_data()
 }
@@ -77,6 +93,20 @@ mod tests {
                 partx.args(["--raw", "--noheadings", "-o", "START,END,NAME"]).arg(lun.path()).output().unwrap();
             assert_eq!(String::from_utf8_lossy(&listed.stdout), "2048 8386559 quorate\n");
             lun.as_file().write_all_at(&[0; 512], 512).unwrap();
+        }
+    }
+
+    #[test]
+    fn another_use_shows_although_it_leaves_the_header_alone() {
+        // Another partition type, a second partition, and the superblock of RAID.
+        for at in [1024, 1024 + 128, 4096] {
+            let lun = tempfile::tempfile().unwrap();
+            lun.set_len(4 << 30).unwrap();
+            assert!(is_empty(&lun, 4 << 30).unwrap());
+            write(&lun, 4 << 30, 512).unwrap();
+            assert!(is_ours(&lun, 512).unwrap() && !is_empty(&lun, 4 << 30).unwrap());
+            lun.write_all_at(b"other", at).unwrap();
+            assert!(!is_ours(&lun, 512).unwrap());
         }
     }
 }

@@ -206,7 +206,8 @@ impl KeeperThread {
     /// Errs unless the LUN is this storage, and this cluster may change its keys.
     fn check(&mut self, storage: &Storage, order: &LunOrder, has_gate: bool) -> Result<()> {
         let lun = self.array.device.as_ref().ok_or(SanError::NoKey)?;
-        let header = lun.header().step("read its header")?.ok_or(SanError::NoHeader)?;
+        let header = if storage.mark.is_empty() { lun.intact_header() } else { lun.header() };
+        let header = header.step("read its header")?.ok_or(SanError::NoHeader)?;
         if !storage.mark.is_empty() && *storage.mark != header.mark(&lun.wwid) {
             return Err(SanError::OtherLun.into());
         }

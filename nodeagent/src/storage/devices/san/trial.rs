@@ -14,7 +14,7 @@ use super::super::{run, size_of};
 use super::device::{Device, open_direct};
 use super::error::SanError;
 use super::gpt;
-use super::labels::{BLOCK_BYTES, Blocks, GPT_BYTES, Header, SCRATCH_AT};
+use super::labels::{BLOCK_BYTES, Blocks, Header, SCRATCH_AT};
 use crate::host::error::Step as _;
 use crate::storage::block::paths::DevicePath;
 use crate::storage::block::{device, registrations};
@@ -50,7 +50,7 @@ fn inspect(lun: &Device, task: &TryLun, tried: &mut LunTried) -> Result<()> {
     if lun.extents() == 0 {
         return Err(SanError::TooSmall.into());
     }
-    let header = lun.header().step("read its header")?;
+    let header = lun.intact_header().step("read its header")?;
     tried.mark = header.as_ref().map(|header| header.mark(&lun.wwid)).unwrap_or_default();
     if lun.is_in_use()? {
         return Err(SanError::InUse(lun.top.clone()).into());
@@ -70,14 +70,8 @@ fn inspect(lun: &Device, task: &TryLun, tried: &mut LunTried) -> Result<()> {
     Ok(())
 }
 
-/// File systems, partition tables, LVM and RAID all have their signatures near one of the ends.
 fn is_empty(lun: &Device) -> io::Result<bool> {
-    lun.on_any_path(|path| {
-        let file = open_direct(path.node(), false)?;
-        let front = Blocks::read(&file, 0, 8 * GPT_BYTES as usize)?;
-        let back = Blocks::read(&file, size_of(&lun.top) - GPT_BYTES, GPT_BYTES as usize)?;
-        Ok(front.iter().chain(back.iter()).all(|byte| *byte == 0))
-    })
+    lun.on_any_path(|path| gpt::is_empty(&open_direct(path.node(), false)?, size_of(&lun.top)))
 }
 
 fn content_of(lun: &Device) -> String {
@@ -125,12 +119,11 @@ fn expect_refusal(lun: &Device) -> Result<()> {
     Ok(())
 }
 
-/// The header comes first. If the node dies after it, the next `storage add` finds a LUN that it can use.
+/// The header counts only with the partition table. So after a death in between, the same `storage add` formats again.
 fn format(lun: &Device, cluster: ClusterId) -> Result<()> {
     let file = open_direct(&lun.top, true)?;
     let header = Header { lun: uuid::Uuid::new_v4().as_u128(), cluster: cluster.to_string() };
     header.write(&file).step("write its header")?;
-    file.write_all_at(&Blocks::zeroed(BLOCK_BYTES), SCRATCH_AT).step("clear its test block")?;
     Ok(gpt::write(&file, size_of(&lun.top), lun.block_bytes()).step("write its partition table")?)
 }
 

@@ -136,8 +136,9 @@ impl Volume<'_> {
         let mut changes = Vec::new();
         for (place, slot) in slots.iter().enumerate() {
             match slot {
+                // This one is always written. Its second copy may still call the volume blank, after a power cut.
                 Slot::Taken(label) if label.place as usize == place && place == 0 => {
-                    changes.extend(self.renamed(label))
+                    changes.push(self.renamed(label).unwrap_or((0, Some(label.clone()))));
                 }
                 Slot::Taken(label) if label.place as usize == place => {}
                 _ if place < in_use => return Err(SanError::VolumeLost.into()),
