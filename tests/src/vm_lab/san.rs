@@ -37,8 +37,9 @@ pub fn serve(array: &Vm, portals: &[String]) {
 pub fn await_paths_script(count: usize) -> String {
     format!(
         "for lun in {LUN} {SPARE_LUN}; do
-            until [ \"$(dmsetup status \"$(realpath $lun)\" 2>&1 | grep -oE '8:[0-9]+ A' | wc -l)\" = {count} ]; do
-                ((SECONDS < 200)); sleep 0.5
+            until [ \"$(dmsetup status \"$(realpath -m $lun)\" 2>&1 | grep -oE '8:[0-9]+ A' | wc -l)\" = {count} ]; do
+                ((SECONDS < 200)) || {{ set +e; iscsiadm -m session; ls /dev/sd* /dev/disk/by-id; dmsetup status; exit 1; }}
+                sleep 0.5
             done
         done"
     )
@@ -59,7 +60,9 @@ impl VmLab {
             "modprobe -a iscsi_tcp sd_mod dm_multipath dm_service_time scsi_dh_alua; mkdir -p /run/lock
             echo InitiatorName=iqn.2000-01.test:{} >/etc/iscsi/initiatorname.iscsi; echo '{MULTIPATH_CONF}' >/etc/multipath.conf
             (/usr/lib/systemd/systemd-udevd --daemon; iscsid; setsid multipathd -d &) >/var/log/daemons 2>&1
-            until iscsiadm -m discovery -t sendtargets -p {} --login >/dev/null 2>&1; do ((SECONDS < 200)); sleep 1; done
+            until udevadm control --ping && multipathd show daemon | grep idle; do ((SECONDS < 200)); sleep 1; done
+            until iscsiadm -m discovery -t sendtargets -p {}; do ((SECONDS < 200)); sleep 1; done >/dev/null
+            until [ $(iscsiadm -m session | wc -l) = 2 ]; do ((SECONDS < 200)); iscsiadm -m node --login || sleep 1; done
             {}",
             node.number,
             self.portals()[0],
