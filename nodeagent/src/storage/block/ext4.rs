@@ -165,14 +165,25 @@ impl Format {
         if let Some(uuid) = self.uuid {
             options.extend(["-U".into(), uuid::Uuid::from_u128(uuid).to_string()]);
         }
-        let grows =
-            self.grows_from.filter(|bytes| bytes / BLOCK_BYTES < GROWS_TO).map(|_| format!("resize={GROWS_TO}"));
+        let blocks = self.grows_from.map(|bytes| bytes / BLOCK_BYTES).filter(|blocks| *blocks < GROWS_TO);
+        let grows = blocks.map(|blocks| format!("resize={}", reserved_growth(blocks)));
         let zeroed = self.is_zeroed.then(|| "nodiscard,lazy_itable_init=1,lazy_journal_init=1".to_owned());
         let extended: Vec<String> = grows.into_iter().chain(zeroed).collect();
         if !extended.is_empty() {
             options.extend(["-E".into(), extended.join(",")]);
         }
         options
+    }
+}
+
+/// Returns the blocks for whose group descriptors a file system of `blocks` reserves room. Growing it while it is mounted
+/// changes that room in one transaction, which must fit a quarter of the journal. The journal has 4 MiB below 128 MiB, and
+/// 16 MiB below 1 GiB. To grow further, the kernel turns on `meta_bg`.
+fn reserved_growth(blocks: u64) -> u64 {
+    match blocks {
+        ..32_768 => 500_000_000,
+        32_768..262_144 => 2_000_000_000,
+        _ => GROWS_TO,
     }
 }
 
@@ -311,6 +322,20 @@ mod tests {
             // `-n` checks the options and the size, and writes nothing.
             options.push("-n".into());
             run(MKFS, &options, file.path(), 0).unwrap_or_else(|error| panic!("{bytes} bytes: {error}"));
+        }
+    }
+
+    #[test]
+    fn small_file_system_has_a_journal_that_can_hold_its_growth() {
+        for mib in [64, 127, 128, 129, 1023, 1024] {
+            let (file, bytes) = (tempfile::NamedTempFile::new().expect("temporary file"), mib << 20);
+            file.as_file().set_len(bytes).expect("a sparse file");
+            format(file.path(), &Format { grows_from: Some(bytes), is_zeroed: true, ..Format::default() }).unwrap();
+            let (mut reserved_blocks, mut journal_bytes) = ([0; 2], [0; 4]);
+            file.as_file().read_exact_at(&mut reserved_blocks, SUPERBLOCK_AT + 0xCE).unwrap();
+            file.as_file().read_exact_at(&mut journal_bytes, SUPERBLOCK_AT + 0x14C).unwrap();
+            let transaction_blocks = u64::from(u16::from_le_bytes(reserved_blocks)) + 8;
+            assert!(transaction_blocks <= u64::from(u32::from_le_bytes(journal_bytes)) / BLOCK_BYTES / 4, "{mib} MiB");
         }
     }
 

@@ -23,6 +23,7 @@ fn log_in(lab: &Booted) {
     at_once(&nodes(lab), |machine| {
         machine.run(&format!(
             "echo InitiatorName=iqn.2000-01.test:{} >/etc/iscsi/initiatorname.iscsi
+            systemctl --quiet unmask modprobe@.service
             systemctl --quiet enable --now multipathd.service iscsid.socket open-iscsi.service
             {steps}{}",
             machine.vm.number,

@@ -121,12 +121,18 @@ impl Step<'_> {
 
     /// Makes `node` the preempter of the revoked keys that have none that works.
     pub(super) fn name_preempter(&self, lun: &mut Lun, node: NodeId) {
-        if lun.key_of(node).is_none() && san::namesake(lun, node).is_some() {
+        let lacks_key = lun.key_of(node).is_none();
+        if lacks_key && san::namesake(lun, node).is_some() {
             return;
         }
-        for key in lun.keys.iter_mut().filter(|it| it.stage == KeyStage::Revoked && it.preempter != Some(node)) {
+        let is_attended = |key: &LunKey| {
             let is_at_work = !self.has_lasted(key, if key.is_absent { WAITED_WITHIN } else { PREEMPTED_WITHIN });
-            if key.preempter.is_some_and(|other| san::is_up(self.state, other) && is_at_work) {
+            key.preempter.is_some_and(|other| other == node || san::is_up(self.state, other) && is_at_work)
+        };
+        // Nodes without keys would otherwise share the task, and each would wait for the others before it gets one.
+        let takes_all = lacks_key && lun.revoked_keys().any(|key| key.preempter.is_some() && !is_attended(key));
+        for key in lun.keys.iter_mut().filter(|it| it.stage == KeyStage::Revoked && it.preempter != Some(node)) {
+            if is_attended(key) && (!takes_all || key.is_absent) {
                 continue;
             }
             key.is_contested |= key.preempter.is_some();
