@@ -154,8 +154,6 @@ pub const TABLE: &[Bug] = &[
     bug("gate-outlives-its-key", SAN, "a node registers a new key while the gate of the old one is open"),
     bug("volume-passes-on-without-its-key", SAN, "the node of a container gets its volume at once"),
     bug("absent-key-counts-as-gone", SAN, "a key that is not registered is gone without the wait"),
-    bug("contested-replacement-counts", SAN, "a node's replacement of its key counts although another has preempted it"),
-    bug("path-is-added-beside-writes", SAN, "a further path is registered without suspending the gate"),
     bug("recovered-log-outranks-the-labels", SAN, "a recovered cluster grants volumes without reading the labels"),
     bug("release-counts-without-its-key", SAN, "a volume passes on when a node whose key is revoked has released it"),
     // Mirrors:

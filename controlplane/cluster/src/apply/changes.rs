@@ -36,7 +36,7 @@ impl Step<'_> {
         if there.spec != *spec {
             self.not_at_work(&there)?;
         }
-        self.check_spec(spec, annotations)?;
+        self.check_spec(spec, annotations, None)?;
         if there.spec.networks != spec.networks && !self.state.has_level(crate::level::NETWORK_CHANGES) {
             let problem = reworded!("the networks of a container cannot change, because it keeps its addresses until it is deleted; create another container", was "its addresses are its own until it is deleted; create another container");
             return Err(invalid("networks", problem));

@@ -36,7 +36,7 @@ impl Step<'_> {
                 reworded!("a new container can be running or stopped", was "a container begins running or stopped"),
             ));
         }
-        self.check_spec(spec, annotations)?;
+        self.check_spec(spec, annotations, None)?;
         if let Some(holder) = self.state.container_named(&spec.name) {
             let holder = holder.id.to_string().into();
             return Err(Rejected::NameTaken { kind: Kind::Container, name: spec.name.as_str().into(), holder });
@@ -82,6 +82,7 @@ impl Step<'_> {
         &self,
         spec: &ContainerSpec,
         annotations: &BTreeMap<String, String>,
+        returning: Option<ContainerId>,
     ) -> Result<(), Rejected> {
         valid::spec(self.state, spec)?;
         super::services::memberships(self.state, spec)?;
@@ -92,7 +93,7 @@ impl Step<'_> {
         valid::annotations(annotations)?;
         self.state.template(&spec.template).ok_or_else(|| not_found(Kind::Template, &spec.template))?;
         self.state.storage(&spec.storage).ok_or_else(|| not_found(Kind::Storage, &spec.storage))?;
-        self.check_size(spec)?;
+        self.check_size(spec, returning)?;
         self.check_policy_on_lun(spec)?;
         self.check_member(spec)
     }

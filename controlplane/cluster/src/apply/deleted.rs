@@ -182,7 +182,7 @@ impl Step<'_> {
         let mut spec = ContainerSpec { name: name.clone(), ..(*before.spec).clone() };
         let links = self.reclaim_links(before, &mut spec, &mut lost);
         self.leave_what_is_gone(deleted, &mut spec, &mut lost);
-        self.check_spec(&spec, &before.annotations)?;
+        self.check_spec(&spec, &before.annotations, Some(id))?;
         self.has_port_left(&spec.storage)?;
         let addresses = self.addresses_for(&links)?;
 
@@ -217,8 +217,11 @@ impl Step<'_> {
         let problem = if !deleted.discarded_on.is_empty() {
             "one of its copies was discarded".to_owned()
         } else if let Some(storage) = &deleted.removed_storage {
-            let (name, kind, folder) = (&storage.name, storage.kind.word(), storage.kind.folder());
-            format!("its storage was removed; add {name} again, of kind {kind} at {folder}")
+            let place = match &storage.kind {
+                StorageKind::San { device, .. } => device,
+                other => other.folder(),
+            };
+            format!("its storage was removed; add {} again, of kind {} at {place}", storage.name, storage.kind.word())
         } else if deleted.mirror.as_ref().is_some_and(|it| it.current().all(|copy| state.node(copy.node).is_none())) {
             "the nodes with its files were removed".to_owned()
         } else if state.move_of(deleted.container.id).is_some() {

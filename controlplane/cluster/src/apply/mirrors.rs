@@ -355,14 +355,16 @@ impl Step<'_> {
     }
 
     /// Errs if the container is new on its storage or grows, and the storage refuses that much.
-    pub(super) fn check_size(&self, spec: &ContainerSpec) -> Result<(), Rejected> {
+    /// On a LUN, the deleted container `returning` still has its extents.
+    pub(super) fn check_size(&self, spec: &ContainerSpec, returning: Option<ContainerId>) -> Result<(), Rejected> {
         let Some(storage) = self.state.storage(&spec.storage) else { return Ok(()) };
         let there = self.state.container_named(&spec.name).filter(|it| it.spec.storage == spec.storage);
         let size = space::size_for(spec, storage);
         if there.is_some_and(|it| size <= space::size_for(&it.spec, storage)) {
             return Ok(());
         }
-        let refusal = space::refusal_of_size(self.state, storage, there.map(|it| it.id.into()), size);
+        let owner = there.map(|it| it.id).or(returning.filter(|_| storage.kind.is_san()));
+        let refusal = space::refusal_of_size(self.state, storage, owner.map(VolumeId::from), size);
         refusal.map_or(Ok(()), |text| Err(invalid("disk_bytes", text)))
     }
 

@@ -32,7 +32,7 @@ impl Step<'_> {
         let moved = order.applied_to(container);
         self.has_port_left(&to.name)?;
         valid::spec(state, &moved.spec)?;
-        self.check_size(&moved.spec)?;
+        self.check_size(&moved.spec, None)?;
         self.check_policy_on_lun(&moved.spec)?;
         self.check_member(&moved.spec)?;
         placement::feasible(state, &moved, order.node)

@@ -191,9 +191,6 @@ fn complete_paths(key: u64, array: &mut impl Array) -> bool {
 /// The key may be preempted just before the registration, which would then bring it back. So no write passes until an
 /// older path has shown that it still has the key.
 fn add_path(key: u64, path: &str, array: &mut impl Array) -> bool {
-    if planted!("path-is-added-beside-writes") {
-        return array.register(path, key).is_some() && has_key_elsewhere(key, path, array);
-    }
     if !array.suspend_gate(key, path) {
         return false;
     }

@@ -280,7 +280,7 @@ pub fn lun(state: &State, lun: &cluster::Lun) -> v1::Lun {
     };
     v1::Lun {
         foreign: volumes::san::is_foreign(state, lun),
-        nodes: lun.nodes.iter().map(node).collect(),
+        nodes: lun.nodes.iter().filter(|view| volumes::san::is_up(state, view.node)).map(node).collect(),
         volumes: lun.volumes.iter().map(volume).collect(),
     }
 }

@@ -71,13 +71,12 @@ impl Step<'_> {
     pub(super) fn note_removals(&mut self, lun: &mut Lun, node: NodeId, removals: &[KeyRemoval]) {
         for removal in removals {
             let Some(key) = lun.revoked_keys().find(|it| it.key == removal.key).cloned() else { continue };
-            // Another node's preempt may have removed the key from a path that is down here, without aborting its writes.
-            let is_uncontested = !key.is_contested || planted!("contested-replacement-counts");
             let name = self.state.node_name(node);
             let how = match removal.proof {
                 RemovalProof::Preempted => format!("{name} has preempted it"),
                 RemovalProof::Waited => "it has been absent for 60 s".to_owned(),
-                RemovalProof::Replaced if is_uncontested => format!("{name} has replaced it"),
+                // Another node's preempt may have removed it from a path that is down here, without aborting its writes.
+                RemovalProof::Replaced if !key.is_contested => format!("{name} has replaced it"),
                 _ if planted!("absent-key-counts-as-gone") => String::new(),
                 RemovalProof::Replaced | RemovalProof::Absent => {
                     let is_named = |it: &&mut LunKey| it.key == key.key && it.preempter == Some(node);

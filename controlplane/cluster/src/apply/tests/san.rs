@@ -139,6 +139,34 @@ fn a_preempter_that_never_ends_its_wait_is_replaced() {
 }
 
 #[test]
+fn a_replacement_counts_only_if_no_other_node_was_to_preempt_the_key() {
+    for (is_contested, stage) in [(false, KeyStage::Gone), (true, KeyStage::Revoked)] {
+        let mut site = Site::with_labels(Vec::new());
+        let key = site.lun().live_key_of(ONE).unwrap();
+        site.report(ONE, |report| report.given_up = report.key.take());
+        if is_contested {
+            site.0.pass(Span::seconds(10));
+            site.report(TWO, |_| {});
+        }
+        site.report(ONE, |report| report.removals = vec![KeyRemoval { key, proof: RemovalProof::Replaced }]);
+        assert_eq!(site.lun().key(key).unwrap().stage, stage);
+    }
+}
+
+#[test]
+fn a_deleted_container_comes_back_on_a_full_lun() {
+    let mut site = Site::with_labels(Vec::new());
+    let container = site.create("web");
+    site.ask(ONE, container).unwrap();
+    site.try_create(ContainerSpec { disk_bytes: 6 * GIB, ..spec("big") }).unwrap();
+    site.0.done(Command::SetDesired { container, desired: Desired::Running });
+    site.0.plan();
+    site.0.done(Command::SetDesired { container, desired: Desired::Deleted });
+    site.0.close(container, End::Stopped);
+    site.0.done(Command::Repair(RepairCommand::Undelete { container, name: name("web") }));
+}
+
+#[test]
 fn keys_that_never_become_live_do_not_pile_up() {
     let mut site = Site::with_labels(Vec::new());
     for _ in 0..50 {

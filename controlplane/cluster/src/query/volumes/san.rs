@@ -30,7 +30,7 @@ impl State {
     }
 }
 
-pub(crate) fn is_up(state: &State, node: NodeId) -> bool {
+pub fn is_up(state: &State, node: NodeId) -> bool {
     state.node(node).is_some_and(|it| it.up().is_some())
 }
 
@@ -185,7 +185,8 @@ fn awaited(state: &State, lun: &Lun, volume: &LunVolume) -> Option<String> {
 pub(super) fn alarms(state: &State, lun: &Lun) -> Vec<Alarm> {
     let (name, mut alarms) = (&lun.storage, Vec::new());
     let (total, free) = (extents(state, lun), free_extents(state, lun));
-    let remedy = format!("grow it, or discard what `quoratectl storage leftovers {name}` lists");
+    let remedy =
+        format!("grow it, or discard a volume that `quoratectl storage show {name}` calls deleted or not adopted");
     if lun.phase == LunPhase::Ready && free == 0 {
         let text = AlarmText::new(format!("the LUN of storage {name} is full, so no volume can be made or grown"));
         alarms.push(AlarmKind::STORAGE_FULL.about(name, text.then(remedy)));

@@ -34,7 +34,11 @@ pub fn missing(state: &State) -> impl Iterator<Item = (String, AlarmText)> {
         let text = AlarmText::new(format!(
             "the files of template {template}, which {name}{more} cannot run without, are missing or damaged"
         ))
-        .then(format!("import it again, or let `quoratectl backup restore {name} --as COPY` bring it back"));
+        .then(format!(
+            "run `quoratectl template sync {template} --storage {} --from SOURCE`, or let `quoratectl backup restore \
+             {name} --as COPY` bring it back",
+            first.spec.storage
+        ));
         Some((template.to_string(), text))
     })
 }

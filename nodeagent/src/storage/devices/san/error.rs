@@ -20,7 +20,7 @@ pub enum SanError {
     ReservationKey,
     #[error("it is smaller than 3 GiB, of which the labels take one")]
     TooSmall,
-    #[error("something on this node uses it; `lsblk {}` shows what", .0.display())]
+    #[error("something on this node uses it; `lsblk {}` shows what; after `storage remove`, try again in a moment", .0.display())]
     InUse(PathBuf),
     #[error(
         "another machine has registered key {0:#x} there; if none uses the LUN any more, remove the keys with `sg_persist`, \

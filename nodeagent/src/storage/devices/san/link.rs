@@ -18,7 +18,7 @@ use crate::storage::block::mapper;
 use crate::storage::error::{Result, StorageError};
 
 /// Time for which a thread waits while another one works on the same volume.
-const FREE_WITHIN: Duration = Duration::from_secs(30);
+pub const FREE_WITHIN: Duration = Duration::from_secs(30);
 /// Time for which a mount waits for its grant. It covers the 60 s for a key whose removal was not confirmed.
 const MOUNT_GRANTED_WITHIN: Duration = Duration::from_secs(100);
 /// The same for other work, which is repeated later.

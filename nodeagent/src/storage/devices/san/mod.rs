@@ -226,6 +226,8 @@ impl Engine for San {
     }
 
     fn remove(&self, volume: VolumeId) -> Result<()> {
+        // After a move to another storage, this node may still be unmounting it.
+        self.link()?.wait(link::FREE_WITHIN, |shared| shared.uses.get_mut(volume).is_none().then_some(()));
         self.with_volume(volume, (UsePurpose::Discard, UseStage::Discarded), |volume| volume.discard())
     }
 

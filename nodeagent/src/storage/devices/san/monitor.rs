@@ -29,6 +29,8 @@ const EVERY: Duration = Duration::from_secs(1);
 /// Interval of the reports while a volume is asked for. The log decides only when a report comes.
 const WHILE_ASKING: Duration = Duration::from_millis(100);
 const LOOK: Duration = Duration::from_millis(10);
+/// Time after the agent's start in which a fault is not told. At boot, udev and multipathd work on after the iSCSI login.
+const APPEARS_WITHIN: Duration = Duration::from_secs(12);
 
 /// Passes a report to the agent. Returns false once that has ended.
 type Reporter = Box<dyn Fn(Input) -> bool + Send + Sync>;
@@ -80,7 +82,9 @@ impl Luns {
                 None => {
                     let earlier = running.links.remove(&order.storage).map(|(_, keeper)| keeper);
                     let link = Arc::new(Link::new(Arc::clone(storage), order.clone()));
-                    running.links.insert(order.storage.clone(), (Arc::clone(&link), start(storages, link, earlier)));
+                    let grace = if running.has_followed { Duration::ZERO } else { APPEARS_WITHIN };
+                    let keeper = start(storages, Arc::clone(&link), earlier, Instant::now() + grace);
+                    running.links.insert(order.storage.clone(), (link, keeper));
                 }
             }
         }
@@ -128,7 +132,7 @@ fn shut_unknown<'a>(known: impl Iterator<Item = &'a Name>) {
 }
 
 /// Starts the threads of a LUN, and returns that of the keeper. It begins when the `earlier` one of that name has ended.
-fn start(storages: &Storages, link: Arc<Link>, earlier: Option<JoinHandle<()>>) -> JoinHandle<()> {
+fn start(storages: &Storages, link: Arc<Link>, earlier: Option<JoinHandle<()>>, due: Instant) -> JoinHandle<()> {
     let (for_reports, for_paths) = ((storages.clone(), Arc::clone(&link)), Arc::clone(&link));
     std::thread::spawn(move || report(&for_reports.0, &for_reports.1));
     // A new path must be registered before multipathd uses it.
@@ -139,7 +143,7 @@ fn start(storages: &Storages, link: Arc<Link>, earlier: Option<JoinHandle<()>>) 
     std::thread::spawn(move || {
         let _ = earlier.map(JoinHandle::join);
         let _ = load("dm_mod");
-        KeeperThread { link, cluster, array, keeper: Keeper::default(), header: None, survey: None }.run();
+        KeeperThread { link, cluster, array, keeper: Keeper::default(), header: None, survey: None, due }.run();
     })
 }
 
@@ -151,6 +155,8 @@ struct KeeperThread {
     /// The last header that could be read.
     header: Option<Header>,
     survey: Option<Arc<Survey>>,
+    /// The time from which the LUN has to be there.
+    due: Instant,
 }
 
 impl KeeperThread {
@@ -193,6 +199,7 @@ impl KeeperThread {
 
         let gate = self.current_gate();
         let fault = checked.and_then(|()| self.survey(&order, gate.as_deref())).err().map(|error| crate::chain(&error));
+        let fault = fault.filter(|_| gate.is_some() || Instant::now() >= self.due);
         let found = self.array.device.clone().zip(self.header.clone()).map(|(device, header)| Found { device, header });
         let report = found.as_ref().map(|found| self.report(found, gate.as_deref()));
         self.link.change(|shared| {
