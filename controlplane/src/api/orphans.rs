@@ -68,7 +68,7 @@ pub async fn find(active: Arc<ActiveMember>, asked: v1::FindOrphansRequest) -> R
     Ok(v1::FindOrphansReply { orphans, next: next.unwrap_or(0) })
 }
 
-/// Has the keys of other clusters removed from a LUN, and waits until its labels are read. Does nothing on other kinds.
+/// Has the keys of other clusters removed from a LUN, and waits until it can be used. Does nothing on other kinds.
 async fn take_lun_over(active: &ActiveMember, storage: &str) -> Result<(), Failure> {
     let state = active.handle.read().await?;
     let name = &request::storage(&state, "storage", storage).map_err(Problem::from)?.name;
@@ -78,9 +78,14 @@ async fn take_lun_over(active: &ActiveMember, storage: &str) -> Result<(), Failu
     let take_over = Command::San(SanCommand::TakeOver { storage: name.clone() });
     active.handle.propose(None, take_over).await?.outcome.map_err(|refusal| error::rejected(&refusal, None))?;
     let deadline = Instant::now() + LABELS_READ_WITHIN;
-    while active.handle.read().await?.lun(name).is_some_and(|lun| lun.phase != LunPhase::Ready) {
+    // The checks of the nodes end a little after the labels are read.
+    let is_usable = |state: &State| {
+        let is_read = state.lun(name).is_none_or(|lun| lun.phase == LunPhase::Ready);
+        is_read && state.nodes().any(|node| cluster::query::volumes::offers(state, node, name))
+    };
+    while !is_usable(&active.handle.read().await?) {
         if Instant::now() >= deadline {
-            let text = format!("no node has read the labels of storage {name} yet");
+            let text = format!("no node has taken storage {name} over yet");
             let hint = format!("`quoratectl storage show {name}` says why; then repeat the command");
             return Err(Problem::new(Code::FailedPrecondition, "storage-failed", text).hint(hint).into());
         }

@@ -57,7 +57,7 @@ pub fn recovery_from_an_older_state_overwrites_nothing(lab: &Booted) {
     witness.run("systemctl stop quorated; rm -r /var/lib/quorate/member; mv older /var/lib/quorate/member");
     recover_on_the_witness(lab);
     bring_nodes_back(lab);
-    fetch_template(lab);
+    lab.ctl(&format!("template sync records --storage san {}", from_archive()));
     starts(lab);
 
     // The recovered log would give it the extent of the forgotten one.
@@ -78,17 +78,16 @@ pub fn new_cluster_adopts_the_containers(lab: &Booted) {
     second.run(&format!("quoratectl join {token}"));
     lab.machine("m3").run(&format!("quoratectl join {token} --only member"));
     assert_says(&lab.ctl(&format!("storage add san --device {LUN} --size 128MiB")), "storage adopt san");
+    lab.ctl(&format!("template import records {}", from_archive()));
     lab.note(&first.run(ADOPT));
-    fetch_template(lab);
     lab.await_well();
     starts(lab);
     lab.ctl("container restart one --wait");
 }
 
 /// Templates lie on the root disks.
-fn fetch_template(lab: &Booted) {
-    let from = format!("{}/records.tar", tests::vm_lab::booted::lan::FILES);
-    lab.ctl(&format!("template sync records --storage san --plain-http --from {from}"));
+fn from_archive() -> String {
+    format!("--plain-http --from {}/records.tar", tests::vm_lab::booted::lan::FILES)
 }
 
 /// The first MiB of each extent may hold a definition.
