@@ -1,8 +1,9 @@
 //! The lab's disk array: Linux's iSCSI target on a machine of its own. Nodes reach it on two paths, with open-iscsi and
 //! multipathd at their default times. Its disk is a file of the lab, so a checksum shows every write that has landed.
 
+use std::collections::BTreeSet;
 use std::fs::File;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
@@ -19,6 +20,23 @@ pub const PATHS: [Network; 2] = [Network::Storage, Network::SecondPath];
 /// The settings that the manual names.
 pub const MULTIPATH_CONF: &str = "defaults {\n    find_multipaths yes\n}\noverrides {\n    no_path_retry 60\n}";
 const DISK_BYTES: u64 = 44 << 30;
+
+/// The offset and the checksum of each block of both LUNs. Blocks of zeros count as holes, so the checks of the nodes
+/// change nothing.
+#[derive(PartialEq, Eq)]
+pub struct Checksums(BTreeSet<(u64, u64)>);
+
+impl Checksums {
+    /// Panics with the places of the blocks that differ.
+    #[track_caller]
+    pub fn assert_unchanged(&self, lab: &VmLab) {
+        let now = lab.checksum_of_luns();
+        let offsets: BTreeSet<u64> = self.0.symmetric_difference(&now.0).map(|(offset, _)| *offset).collect();
+        let places: Vec<_> =
+            offsets.iter().map(|at| format!("{} GiB + {} KiB", at >> 30, at % (1 << 30) / 1024)).collect();
+        assert!(places.is_empty(), "writes have landed at {places:?}");
+    }
+}
 
 /// Returns the file of the array's disk, and makes it if it is missing.
 pub fn disk_in(folder: &Path) -> PathBuf {
@@ -90,20 +108,19 @@ impl VmLab {
         })
     }
 
-    /// Returns a checksum of both LUNs. Blocks of zeros count as holes, so the checks of the nodes do not change it.
-    pub fn checksum_of_luns(&self) -> u64 {
+    pub fn checksum_of_luns(&self) -> Checksums {
         let disk = File::open(disk_in(self.folder())).expect("the array's disk");
-        let (mut checksum, mut block, mut at) = (DefaultHasher::new(), [0; 4096], 0);
+        let (mut checksums, mut block, mut at) = (BTreeSet::new(), [0; 4096], 0);
         while let Ok(start) = seek(&disk, SeekFrom::Data(at)) {
             at = seek(&disk, SeekFrom::Hole(start)).expect("every file ends with a hole");
             for offset in (start..at).step_by(block.len()) {
                 disk.read_exact_at(&mut block, offset).expect("it can be read");
                 if block != [0; 4096] {
-                    (offset, block).hash(&mut checksum);
+                    checksums.insert((offset, BuildHasherDefault::<DefaultHasher>::new().hash_one(block)));
                 }
             }
         }
-        checksum.finish()
+        Checksums(checksums)
     }
 
     /// Copies the file system of a volume to /srv/image on the array, by the commands of the manual.

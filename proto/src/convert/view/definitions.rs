@@ -21,8 +21,12 @@ pub fn of_container(state: &State, container: &Container, spec: &ContainerSpec) 
     manifest.networks =
         spec.networks.iter().filter_map(|it| state.network(&it.network)).map(|it| super::network(state, it)).collect();
     manifest.networks.dedup_by(|one, other| one.name == other.name);
-    // The default is a setting of the cluster, and agents of 0.4.0 cannot read it.
-    manifest.networks.iter_mut().for_each(|it| it.is_default = false);
+    for network in &mut manifest.networks {
+        // The default is a setting of the cluster, and agents of 0.4.0 cannot read it.
+        network.is_default = false;
+        // These change with each node that comes or goes, and the definition would be written anew.
+        network.findings.clear();
+    }
     let folders =
         state.externals().folders.iter().filter(|it| spec.folders.iter().any(|mount| mount.folder == it.name));
     manifest.folders = folders.map(catalogue_and_folders::folder_spec).collect();

@@ -18,7 +18,7 @@ fn on_spare(arguments: &str) -> String {
 fn assert_refuses(lab: &VmLab, device: &str, words: &str) {
     let before = lab.checksum_of_luns();
     assert_says(&lab.try_ctl(&format!("{ADD_SPARE} {device}")).expect_err("it is refused"), words);
-    assert_eq!(lab.checksum_of_luns(), before, "a refusal has changed the LUN");
+    before.assert_unchanged(lab);
     assert!(!lab.ctl("storage list").contains("spare"));
 }
 
@@ -64,7 +64,7 @@ fn unsafe_luns_are_refused_and_left_as_they_are(lab: &VmLab) {
     assert_says(&lab.ctl(&format!("{ADD_SPARE} {forced}")), "2 of 2 up");
     let formatted = lab.checksum_of_luns();
     assert_says(&lab.try_ctl(&format!("{ADD_SPARE} {forced}")).expect_err("it exists"), "exists already");
-    assert_eq!(lab.checksum_of_luns(), formatted);
+    formatted.assert_unchanged(lab);
     assert_says(&node.run(&format!("blkid -p {SPARE_LUN}")), "PTTYPE=\"gpt\"");
     lab.ctl("storage remove spare");
     within(PATIENCE, "the keys are gone", || {

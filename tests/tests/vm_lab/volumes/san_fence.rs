@@ -2,7 +2,7 @@
 //! the LUN shows late writes, which e2fsck would miss. The last trial has no fence, and must show them.
 
 use tests::vm_lab::hold;
-use tests::vm_lab::san::{LUN, PATHS};
+use tests::vm_lab::san::{Checksums, LUN, PATHS};
 
 use super::*;
 
@@ -11,7 +11,7 @@ struct Takeover<'a> {
     lab: &'a VmLab,
     name: &'a str,
     old_key: String,
-    checksum: u64,
+    checksum: Checksums,
 }
 
 impl<'a> Takeover<'a> {
@@ -51,7 +51,7 @@ impl<'a> Takeover<'a> {
             let left = lab.node("node-1").run("ls /run/quorate/agent/volumes; dmsetup ls | grep quorate-");
             (left.lines().count() == 1).then_some(())
         });
-        assert_eq!(lab.checksum_of_luns(), self.checksum, "late writes of {name} have landed");
+        self.checksum.assert_unchanged(lab);
         lab.ctl(&format!("container start {name} --wait"));
         if lab.node_of(name) != "node-1" {
             lab.ctl(&format!("container move {name} --to node-1 --restart"));
@@ -199,7 +199,7 @@ fn unfenced_node_writes_late(lab: &VmLab) {
     NODES.iter().for_each(|node| drop(lab.node(node).run("pkill -STOP -f '^quorate-agent run'")));
     clear_reservation(lab, "node-2");
     takeover.return_paths();
-    assert_ne!(lab.checksum_of_luns(), takeover.checksum, "the trials cannot see late writes");
+    assert!(lab.checksum_of_luns() != takeover.checksum, "the trials cannot see late writes");
 }
 
 #[test]
