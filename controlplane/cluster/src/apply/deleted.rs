@@ -217,10 +217,7 @@ impl Step<'_> {
         let problem = if !deleted.discarded_on.is_empty() {
             "one of its copies was discarded".to_owned()
         } else if let Some(storage) = &deleted.removed_storage {
-            let place = match &storage.kind {
-                StorageKind::San { device, .. } => device,
-                other => other.folder(),
-            };
+            let place = storage.kind.device().unwrap_or(storage.kind.folder());
             format!("its storage was removed; add {} again, of kind {} at {place}", storage.name, storage.kind.word())
         } else if deleted.mirror.as_ref().is_some_and(|it| it.current().all(|copy| state.node(copy.node).is_none())) {
             "the nodes with its files were removed".to_owned()

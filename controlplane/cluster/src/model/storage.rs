@@ -226,6 +226,11 @@ impl StorageKind {
         })
     }
 
+    /// Returns the path of the LUN; `None` unless the kind is san.
+    pub fn device(&self) -> Option<&str> {
+        if let StorageKind::San { device, .. } = self { Some(device) } else { None }
+    }
+
     pub fn is_san(&self) -> bool {
         matches!(self, StorageKind::San { .. })
     }

@@ -51,6 +51,7 @@ pub fn to_leader() -> Vec<ToLeader> {
         ToLeader::Serves { incarnation, findings: vec![(name("web"), super::services::finding())] },
         ToLeader::Disks { incarnation, findings: super::disks::findings().map(|it| (name("pg"), it)).into() },
         ToLeader::Mirrors { incarnation, findings: super::volumes::findings() },
+        ToLeader::Lun { incarnation, report: super::san::report() },
         ToLeader::Holding { incarnation, revision: Revision(60), missing: vec![ContainerId(1), ContainerId(2)] },
     ];
     all.extend(proofs().into_iter().map(|proof| ToLeader::Ended { incarnation, proof }));

@@ -19,8 +19,8 @@ impl<'a> Takeover<'a> {
     fn after(lab: &'a VmLab, name: &'a str, options: &str, fault: impl FnOnce(&Vm)) -> Takeover<'a> {
         NODES.iter().for_each(|node| lab.await_paths(node, 2));
         lab.run_writer(name, OWN, &format!("--preferred-owner node-1 {options}"));
+        bring_to_first_node(lab, name);
         let (old_key, epoch) = (lab.await_key(OWN, "node-1", |_| true), lab.records.more(name, 10).epoch);
-        assert_eq!(lab.node_of(name), "node-1");
         fault(lab.node("node-1"));
         lab.records.first(name, |ack| ack.epoch > epoch);
         lab.records.more(name, 10);
@@ -53,11 +53,16 @@ impl<'a> Takeover<'a> {
         });
         self.checksum.assert_unchanged(lab);
         lab.ctl(&format!("container start {name} --wait"));
-        if lab.node_of(name) != "node-1" {
-            lab.ctl(&format!("container move {name} --to node-1 --restart"));
-        }
+        bring_to_first_node(lab, name);
         lab.records.more(name, 5);
         assert_eq!(lab.faults_of_volume(name), NO_FAULTS);
+    }
+}
+
+/// The planner may pass over a node that has just failed several times.
+fn bring_to_first_node(lab: &VmLab, container: &str) {
+    if lab.node_of(container) != "node-1" {
+        lab.ctl(&format!("container move {container} --to node-1 --restart"));
     }
 }
 

@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use cluster::agent::{LunOrder, Watch};
-use cluster::{Lun, LunNode, LunReport, Name, Storage, StorageKind, Survey, UseStage, VolumeId};
+use cluster::{Lun, LunNode, LunReport, Name, Storage, Survey, UseStage, VolumeId};
 use decide::Input;
 use decide::san::{Array as _, Keeper};
 
@@ -184,8 +184,8 @@ impl KeeperThread {
             let shared = self.link.lock();
             (Arc::clone(&shared.storage), shared.order.clone(), shared.gate.is_some())
         };
-        let StorageKind::San { device: path, .. } = &storage.kind else { return };
-        let found = Device::find(Path::new(&**path));
+        let Some(path) = storage.kind.device() else { return };
+        let found = Device::find(Path::new(path));
         // An open gate keeps its LUN, whatever becomes of the name.
         let is_other = |new: &&Device| has_gate && self.array.device.as_ref().is_some_and(|old| old.top != new.top);
         if let Some(lun) = found.as_ref().ok().filter(|new| !is_other(new)) {
