@@ -145,6 +145,8 @@ pub fn measure(storages: Storages, times: usize, crowd: usize) -> Result<Figure>
         let node = lab.node_of("writer");
         lab.await_whole();
         by_hand.make(node, round);
+        // Its syncs would share the journal of only one of the two file systems.
+        lab.node(node).run("pkill -STOP -x records");
         for (sample, folder) in [(&mut writes, "/proc/$(pgrep -x records)/root/data"), (&mut bare_writes, "/mnt/hand")]
         {
             let write = format!("dd if=/dev/zero of={folder}/synced bs=4k count={WRITES} oflag=dsync");
@@ -152,6 +154,8 @@ pub fn measure(storages: Storages, times: usize, crowd: usize) -> Result<Figure>
             sample.add(took);
             eprintln!("{WRITES} synced writes to {folder}: {took:.2?}");
         }
+        lab.node(node).run("pkill -CONT -x records");
+        lab.records.more("writer", 5);
         let (fenced, back) = cut(&lab, node, &writers)?;
         receipt.add(fenced);
         failover.add(back[0]);

@@ -9,7 +9,7 @@ use cluster::{
     Command, Name, NodeId, Privileges, Span, State, StorageKind, StorageMove, StorageSettings, VolumeId, Work,
 };
 
-use crate::convert::{ConvertError, Result, name, required};
+use crate::convert::{ConvertError, Result, name, required, view};
 use crate::v1;
 
 /// Defaults of the kinds with block devices. The ports lie between those that DRBD is usually given and the kernel's own.
@@ -20,7 +20,9 @@ const REPLACE_AFTER_MS: u64 = 30 * 60 * 1_000;
 pub(super) fn register(storage: v1::Storage, state: &State) -> Result<Command> {
     let v1::Storage { name: called, kind, settings, .. } = storage;
     let name = name("name", &called)?;
-    let kind = match required("directory", kind)? {
+    // A client from before the kind san prints such a storage without a kind, and applies it so.
+    let unknown = || state.storage(&name).filter(|it| it.kind.is_san()).and_then(|it| view::storage(state, it).kind);
+    let kind = match required("directory", kind.or_else(unknown))? {
         v1::storage::Kind::Directory(directory) => {
             StorageKind::Directory { path: own_path("directory.path", &directory.path)? }
         }
