@@ -1,4 +1,4 @@
-//! Parses every `quoratectl` command in the manual with the real argument parser. Nothing is run.
+//! Parses every `quoratectl` command of the manual and of the last release with the real argument parser. Nothing is run.
 
 use std::path::{Path, PathBuf};
 
@@ -109,6 +109,28 @@ fn every_command_in_the_manual_parses() {
     let of_page =
         |(file, page): (PathBuf, String)| commands(&page).into_iter().map(move |(place, it)| (file.clone(), place, it));
     all_parse(pages.into_iter().flat_map(of_page).collect());
+}
+
+#[test]
+fn every_released_command_and_option_parses() {
+    let mut parser = Cli::command();
+    let released = include_str!("../../tests/tests/frozen/commands.txt").lines().filter(|it| !it.starts_with('#'));
+    for (command, rests) in released.filter_map(|line| line.split_once(':')) {
+        let (above, verbs) = command.rsplit_once(' ').unwrap_or(("", command));
+        for (verb, rest) in verbs.split('|').flat_map(|verb| rests.split(',').map(move |rest| (verb, rest))) {
+            let (option, values) = rest.split_at(rest.find('=').map_or(0, |at| at + 1));
+            for value in values.split('|') {
+                let line = format!("{PROGRAM}{above} {verb} {option}{value}");
+                let Err(error) = parser.try_get_matches_from_mut(line.split_whitespace()) else { continue };
+                let is_known = match error.kind() {
+                    ErrorKind::MissingRequiredArgument | ErrorKind::MissingSubcommand => true,
+                    ErrorKind::ValueValidation | ErrorKind::InvalidValue => value.ends_with('1'),
+                    _ => false,
+                };
+                assert!(is_known, "{line}\n{error}");
+            }
+        }
+    }
 }
 
 #[test]
