@@ -301,13 +301,15 @@ mod tests {
             ("512mib", 512 << 20),
             ("2Gi", 2 << 30),
             ("3KB", 3_000),
+            ("1G", 1 << 30),
+            ("1.5g", 3 << 29),
+            ("512m", 512 << 20),
         ] {
             assert_eq!(bytes(text), Ok(expected), "{text}");
         }
-        for text in ["", "-1", "+1", "1G", "MiB", "1.", ".5MiB", "0.3B", "1e9", "99999999999TiB", "1 2MiB", "１MiB"] {
+        for text in ["", "-1", "+1", "G", "MiB", "1.", ".5MiB", "0.3B", "1e9", "99999999999TiB", "1 2MiB", "１MiB"] {
             assert!(bytes(text).is_err(), "{text:?}");
         }
-        assert!(bytes("1g").expect_err("ambiguous").contains("GiB (powers of 1024) or GB"));
     }
 
     #[test]

@@ -1,24 +1,20 @@
 //! Parses sizes, cores and times as people write them, on the command line and in manifests.
 
-/// Returns the bytes of `512MiB`, `1.5GiB`, `2GB`, or of a plain number. Also takes `512Mi`, as Kubernetes writes it.
+/// Returns the bytes of `512MiB`, `1.5GiB`, `2GB`, or of a plain number. Also takes `512Mi`, as Kubernetes writes it,
+/// and `512m` or `1G` in powers of 1024, as Docker, LVM and Proxmox do.
 pub fn bytes(text: &str) -> Result<u64, String> {
     let end = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic()).len();
     let (number, unit) = text.split_at(end);
     let size = match unit.to_ascii_lowercase().as_str() {
         "" | "b" => 1,
-        "ki" | "kib" => 1 << 10,
-        "mi" | "mib" => 1 << 20,
-        "gi" | "gib" => 1 << 30,
-        "ti" | "tib" => 1 << 40,
+        "k" | "ki" | "kib" => 1 << 10,
+        "m" | "mi" | "mib" => 1 << 20,
+        "g" | "gi" | "gib" => 1 << 30,
+        "t" | "ti" | "tib" => 1 << 40,
         "kb" => 1_000,
         "mb" => 1_000_000,
         "gb" => 1_000_000_000,
         "tb" => 1_000_000_000_000,
-        // Some programs mean powers of ten by it, others powers of two.
-        "k" | "m" | "g" | "t" => {
-            let unit = unit.to_ascii_uppercase();
-            return Err(format!("has an ambiguous unit; give {unit}iB (powers of 1024) or {unit}B (powers of 1000)"));
-        }
         _ => return Err("has an unknown unit; use KiB, MiB, GiB or TiB, or kB, MB, GB or TB".to_owned()),
     };
     let bytes = if size == 1 { scaled(number.trim_end(), size) } else { rounded(number.trim_end(), size) };

@@ -72,7 +72,7 @@ fn one(field: &FieldDescriptor, parts: &mut BTreeMap<String, Value>) -> Value {
         // YAML takes an unquoted number for a number; the manifest takes it for the text that was written.
         Kind::String => json!({ "type": ["string", "number", "boolean"] }),
         _ if is_bytes(field) => {
-            let pattern = "^[0-9]+(\\.[0-9]+)? ?([KkMmGgTt][Ii][Bb]?|[KkMmGgTt]?[Bb])?$";
+            let pattern = "^[0-9]+(\\.[0-9]+)? ?([KkMmGgTt][Ii]?)?[Bb]?$";
             json!({ "type": ["integer", "string"], "minimum": 0, "pattern": pattern })
         }
         _ if is_millis(field) => {

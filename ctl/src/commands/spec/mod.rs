@@ -56,7 +56,7 @@ pub struct Options {
     folders: Vec<v1::FolderUse>,
     #[command(flatten)]
     backup: backups::Wishes,
-    /// Memory reserved for it and its limit, for example 512MiB or 1.5GiB [default: 512MiB, unless the cluster's
+    /// Memory reserved for it and its limit, for example 512MiB or 2G [default: 512MiB, unless the cluster's
     /// settings say otherwise]
     #[arg(long, value_name = "SIZE", value_parser = args::bytes)]
     memory: Option<u64>,
