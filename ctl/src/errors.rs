@@ -90,9 +90,9 @@ impl CliError {
 }
 
 /// Prints the error and the next step, and returns the exit code.
-pub fn report(error: &anyhow::Error, format: Format) -> ExitCode {
+pub fn report(error: &anyhow::Error, format: Format) -> u8 {
     if let Some(Exited(code)) = error.downcast_ref() {
-        return ExitCode::from(u8::try_from(*code).unwrap_or(u8::MAX));
+        return u8::try_from(*code).unwrap_or(u8::MAX);
     }
     if format.is_for_programs() {
         eprint!("{}", format.of(&problem(error)));
@@ -103,7 +103,7 @@ pub fn report(error: &anyhow::Error, format: Format) -> ExitCode {
             eprintln!("next: {}", escaped(&next));
         }
     }
-    ExitCode::from(exit_code(error))
+    exit_code(error)
 }
 
 /// Returns the next step, where the text of the error does not contain it already.

@@ -16,6 +16,7 @@ mod session;
 mod text;
 mod errors;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -94,6 +95,9 @@ enum Command {
     /// Creates, runs, moves and inspects containers
     #[command(subcommand)]
     Container(container::Container),
+    /// Creates, lists, restores and deletes snapshots of containers
+    #[command(subcommand)]
+    Snapshot(container::snapshots::Snapshot),
     /// Manages resource groups: containers that run on one node, start in order and move as one
     #[command(subcommand)]
     Group(group::Group),
@@ -127,6 +131,18 @@ enum Command {
     Dev(dev::Dev),
     /// Prints the script that completes commands and names in a shell
     Completion(commands::completion::Completion),
+    /// Lists the containers, as `container list` does
+    #[command(hide = true, alias = "ls")]
+    List(container::List),
+    /// Runs a program in a container, as `container exec` does
+    #[command(hide = true)]
+    Exec(container::exec::Exec),
+    /// Opens a shell in a container, as `container shell` does
+    #[command(hide = true)]
+    Shell(container::exec::Shell),
+    /// Prints the version, as --version does
+    #[command(hide = true)]
+    Version,
     /// Writes a manual page for each command
     #[command(hide = true)]
     Manual {
@@ -139,7 +155,7 @@ enum Command {
 }
 
 pub fn main() -> ExitCode {
-    let cli = match Cli::try_parse() {
+    let cli = match parse(std::env::args_os().collect()) {
         Ok(cli) => cli,
         Err(error) => return errors::unreadable(&error, std::env::args_os()),
     };
@@ -150,8 +166,22 @@ pub fn main() -> ExitCode {
     };
     match before_threads.unwrap_or_else(|| in_runtime(cli)) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => errors::report(&error, format),
+        Err(error) => errors::report(&error, format).into(),
     }
+}
+
+/// Reads a command line. `container snapshot VERB …` stands for `snapshot VERB …`, unless it is also a valid
+/// `container snapshot CONTAINER NAME`.
+fn parse(mut words: Vec<OsString>) -> Result<Cli, clap::Error> {
+    let error = match Cli::try_parse_from(&words) {
+        Ok(cli) => return Ok(cli),
+        Err(error) => error,
+    };
+    let is_verb = |word: &OsString| word.to_str().is_some_and(container::snapshots::Snapshot::has_subcommand);
+    let at = words.windows(3).position(|it| it[..2] == ["container", "snapshot"] && is_verb(&it[2]));
+    let Some(at) = at else { return Err(error) };
+    words.remove(at);
+    Some(parse(words)?).filter(|cli| matches!(cli.command, Command::Snapshot(_))).ok_or(error)
 }
 
 fn in_runtime(cli: Cli) -> anyhow::Result<()> {
@@ -173,6 +203,7 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
             | Command::Completion { .. }
             | Command::Manual { .. }
             | Command::Verbs
+            | Command::Version
     );
     let done = match cli.command {
         Command::Join(asked) => join::run(&session, asked).await,
@@ -194,6 +225,15 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Operation(command) => commands::operation::run(&session, command).await,
         Command::Report(asked) => Box::pin(commands::report::run(&session, asked)).await,
         Command::Container(command) => Box::pin(container::run(&session, command)).await,
+        Command::Snapshot(command) => Box::pin(container::snapshots::snapshot(&session, command)).await,
+        Command::List(asked) => container::list(&session, asked).await,
+        Command::Exec(asked) => container::exec::exec(&session, asked).await,
+        Command::Shell(asked) => container::exec::exec(&session, asked.into()).await,
+        Command::Version => {
+            let programs = || json!({ "version": env!("CARGO_PKG_VERSION") });
+            output::answer(session.format, programs, || Cli::command().render_version());
+            Ok(())
+        }
         Command::Group(command) => group::run(&session, command).await,
         Command::Alarms(monitoring) => monitoring.end(&session, commands::notify::alarms(&session).await),
         Command::Notify(command) => commands::notify::run(&session, command).await,
@@ -261,6 +301,18 @@ mod tests {
                 assert!(Cli::try_parse_from(["quoratectl", kind, verb, "it"]).is_ok(), "{kind} {verb}");
             }
         }
+    }
+
+    #[test]
+    fn snapshot_verbs_follow_container_too_but_a_released_line_keeps_its_meaning() {
+        let read = |line: &str| parse(format!("quoratectl {line}").split(' ').map(OsString::from).collect());
+        for verb in ["create", "restore", "delete"] {
+            let new = read(&format!("-o json container snapshot {verb} web s")).expect(verb);
+            assert!(matches!(new.command, Command::Snapshot(_)), "{verb}");
+            let released = read(&format!("container snapshot {verb} web")).expect(verb);
+            assert!(matches!(released.command, Command::Container(_)), "{verb}");
+        }
+        assert!(read("container snapshot delete web s --plan").is_err() && read("container snapshot a b c").is_err());
     }
 
     #[test]

@@ -86,6 +86,10 @@ pub fn returns_at_once(arg: clap::Arg) -> clap::Arg {
 }
 
 impl Wait {
+    pub fn is_given(self) -> bool {
+        self.wait || self.no_wait
+    }
+
     pub fn or(self, by_itself: bool) -> bool {
         (by_itself || self.wait) && !self.no_wait
     }

@@ -146,6 +146,10 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("container delete c", &["ContainerService.Delete"]),
     ("container why c", &["ContainerService.Why"]),
     ("container exec c -- true", &["ContainerService.Get", EXEC]),
+    ("container shell c", &["ContainerService.Get", EXEC]),
+    ("list", &["ContainerService.List"]),
+    ("exec c true", &["ContainerService.Get", EXEC]),
+    ("shell c", &["ContainerService.Get", EXEC]),
     ("container console c", &[EXEC]),
     ("container logs c", &[LOGS]),
     ("container stats", &["ContainerService.Usage"]),
@@ -193,6 +197,10 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("container unhold c", &["ContainerService.Unhold"]),
     ("container failover c", &["ContainerService.Get", "ContainerService.FailOver", WATCH]),
     ("container snapshot c s --no-wait", &["ContainerService.TakeSnapshot"]),
+    ("snapshot create c s --no-wait", &["ContainerService.TakeSnapshot"]),
+    ("snapshot list c", &["ContainerService.Get"]),
+    ("snapshot restore c s --no-wait", &["ContainerService.Get", "ContainerService.RestoreSnapshot"]),
+    ("snapshot delete c s --no-wait", &["ContainerService.RemoveSnapshot"]),
     ("container snapshots c", &["ContainerService.Get"]),
     ("container restore c s --no-wait", &["ContainerService.Get", "ContainerService.RestoreSnapshot"]),
     ("container remove-snapshot c s --no-wait", &["ContainerService.RemoveSnapshot"]),
@@ -228,7 +236,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("backup target remove t", &["BackupTargetService.Remove"]),
     ("backup schedule --every 1d", &["BackupTargetService.List"]),
     ("backup set c --off", &["ContainerService.Get", "ContainerService.Apply"]),
-    ("backup now --no-wait", &["BackupService.Start"]),
+    ("backup create --no-wait", &["BackupService.Start"]),
     ("backup verify --no-wait", &["BackupService.Verify"]),
     ("backup status", &["BackupService.Status"]),
     ("backup list", &["BackupService.List"]),
@@ -321,8 +329,19 @@ mod tests {
     use crate::{Cli, mock};
 
     /// Commands that call no API, or only that of a playground.
-    const ASK_NOBODY: [&str; 10] =
-        ["node bridge", "dev", "completion", "manual", "schema", "verbs", "join", "reconnect", "login", "logout"];
+    const ASK_NOBODY: [&str; 11] = [
+        "node bridge",
+        "dev",
+        "completion",
+        "manual",
+        "schema",
+        "verbs",
+        "join",
+        "reconnect",
+        "login",
+        "logout",
+        "version",
+    ];
 
     type Seen = watch::Sender<BTreeSet<String>>;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use clap::{Arg, Args, Command};
+use clap::{Arg, ArgAction, Args, Command};
 use clap_complete::Shell;
 use proto::v1;
 use serde_json::json;
@@ -88,10 +88,11 @@ fn next_kind(root: &Command, words: &[String]) -> Option<String> {
             place += 1;
         }
     }
-    let argument = option.or(command.get_positionals().nth(place))?;
+    let repeated = || command.get_positionals().last().filter(|it| matches!(it.get_action(), ArgAction::Append));
+    let argument = option.or(command.get_positionals().nth(place)).or_else(repeated)?;
     let is_first = option.is_none() && place == 0;
     let kind = match argument.get_long().unwrap_or(argument.get_id().as_str()) {
-        _ if is_first && CREATING.contains(&command.get_name()) => return None,
+        _ if is_first && CREATING.contains(&command.get_name()) && noun.get_name() != "snapshot" => return None,
         "name" if is_first => noun.get_name(),
         _ if argument.get_value_names().is_some_and(|it| it[0].starts_with("NODE")) => "node",
         _ if argument.get_value_names().is_some_and(|it| it[0] == "SIZE") => return None,
@@ -145,7 +146,9 @@ mod tests {
             ("storage leftovers", Some("storage")),
             ("container run web --disk", None),
             ("container run", None),
-            ("container stop web", None),
+            ("container stop web", Some("container")),
+            ("container show web", None),
+            ("snapshot create", Some("container")),
             ("container exec web --", None),
             ("container", None),
         ] {

@@ -23,7 +23,7 @@ pub async fn order<A: Ask<Reply = v1::Change>>(session: &Session, request: A, do
     let change = session.order(request, doing).await?;
     if !wait.or(true) {
         let text = format!(
-            "it has been ordered{}; `quoratectl backup runs` shows the progress",
+            "it has been ordered{}; `quoratectl operation list` shows the progress",
             session.revision_note(change.revision)
         );
         session.print("Change", &change, || text);
@@ -60,7 +60,7 @@ pub async fn until_ended(session: &Session, asked: u64) -> Result<Vec<v1::Run>> 
         if let Some(patience) = session.patience().filter(|patience| began.elapsed() > *patience) {
             let text =
                 format!("not done after {}: {now}; the cluster keeps working on it", time(patience.as_millis() as u64));
-            bail!(CliError::late(text, "`quoratectl backup runs` shows the progress"));
+            bail!(CliError::late(text, "`quoratectl operation list` shows the progress"));
         }
         match &progress {
             None if began.elapsed() > SOON => progress = Some(Progress::new(session.format, &now)),

@@ -304,7 +304,7 @@ pub async fn run(session: &Session, command: Storage) -> Result<()> {
             // Scripts pass the rows to `storage discard`, which does not take these.
             for kept in reply.replaced.iter().filter(|_| !session.format.is_for_programs()) {
                 let (kind, owner) =
-                    if kept.disk.is_empty() { ("container", &kept.container) } else { ("disk", &kept.disk) };
+                    if kept.disk.is_empty() { ("snapshot", &kept.container) } else { ("disk", &kept.disk) };
                 let files = kept.files.as_ref().map(super::container::snapshots::replaced).unwrap_or_default();
                 let size = if kept.bytes == 0 { String::new() } else { format!(" {} of", memory(kept.bytes)) };
                 eprintln!("note: `quoratectl {kind} restore {owner} {}` brings back{size} {files}", kept.snapshot);

@@ -189,6 +189,33 @@ fn containers_are_changed_by_commands_and_by_short_manifests() {
 }
 
 #[test]
+fn what_people_type_works() {
+    let fixture = Fixture::new("typed");
+    for name in ["a", "b"] {
+        fixture.says(&format!("container run {name} --memory 32m --cpu 10m --stop-grace 0 -- /bin/sleep 300"), 0, &[]);
+    }
+    fixture.write("c.yaml", "containers: [{name: c, memory: 1G}]");
+    fixture.says("apply -f c.yaml --stopped", 0, &[]);
+    assert_eq!(["a", "c"].map(|name| number(&fixture.spec(name)["resources"]["memoryBytes"])), [32 << 20, 1 << 30]);
+    fixture.says("exec a /bin/echo -o json", 0, &["-o json\n"]);
+
+    fixture.says("container stop a b --plan", 2, &["name only one"]);
+    fixture.says("container stop a typo b --wait", 4, &["a is stopped", "no container typo", "b is stopped"]);
+    assert_eq!(fixture.ctl("container start a b").out, "a is being started\nb is being started\n");
+    let stopped = fixture.ctl("container stop a b --wait -o json").out;
+    let stopped = serde_json::Deserializer::from_str(&stopped).into_iter::<Value>();
+    assert_eq!(Vec::from_iter(stopped.map(|it| it.expect("JSON")["spec"]["name"].clone())), ["a", "b"]);
+
+    fixture.says("container snapshot create a first", 0, &["a has snapshot first"]);
+    fixture.says("container snapshot list a", 0, &["SNAPSHOT", "first"]);
+    fixture.says("container snapshot list a --no-wait", 4, &["no container list"]);
+    fixture.says("container rename b list", 0, &[]);
+    fixture.says("container snapshot list a", 0, &["list has snapshot a", "quoratectl snapshot list"]);
+    fixture.says("snapshot list a", 0, &["first"]);
+    fixture.says("container delete a list --wait", 0, &["a is deleted\nlist is deleted"]);
+}
+
+#[test]
 fn a_program_waits_and_changes_only_what_it_has_seen() {
     let fixture = Fixture::new("revisions");
     let member = &fixture.0.members[0];

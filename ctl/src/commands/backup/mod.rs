@@ -36,7 +36,8 @@ pub enum Backup {
     /// Changes how a container is backed up, effective immediately. Omitted options keep their values
     Set(Set),
     /// Creates backups now, and waits until they are done
-    Now {
+    #[command(alias = "now", after_help = "Example: quoratectl backup create web db")]
+    Create {
         /// Containers to save [default: all containers and disks, and the cluster's manifest]
         containers: Vec<String>,
         /// Shared disk to save; may be repeated
@@ -119,12 +120,14 @@ pub enum Backup {
         wait: Wait,
     },
     /// Lists the backups, snapshots, storage moves and other runs that wait or are under way, with their progress
+    #[command(hide = true)]
     Runs {
         /// Also list the last 500 that have ended
         #[arg(long)]
         all: bool,
     },
     /// Cancels a run
+    #[command(hide = true)]
     Cancel {
         /// Its number, as `quoratectl backup runs` prints it
         run: u64,
@@ -181,7 +184,7 @@ pub async fn run(session: &Session, command: Backup) -> Result<()> {
         Backup::Target(command) => targets::run(session, command).await,
         Backup::Schedule(asked) => targets::schedule(session, asked).await,
         Backup::Set(asked) => set(session, asked).await,
-        Backup::Now { containers, disks, on: On { target }, wait } => {
+        Backup::Create { containers, disks, on: On { target }, wait } => {
             runs::order(session, v1::StartBackupRequest { request_id, target, containers, disks }, "back up", wait)
                 .await
         }

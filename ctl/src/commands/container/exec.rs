@@ -36,13 +36,23 @@ const PIECE_BYTES: usize = 16 << 10;
 const LEAVE: u8 = 0x1d;
 
 #[derive(Args)]
-#[command(after_help = "Example: quoratectl container exec web -- ps aux")]
+#[command(after_help = "Example: quoratectl container exec web ls -l /etc")]
 pub struct Exec {
-    /// Name of the container, or @ID
-    container: String,
     /// Connect standard input to the program; on a terminal, give it a terminal too
     #[arg(short, long)]
     interactive: bool,
+    #[command(flatten)]
+    shell: Shell,
+    /// Program to run; all words after it are its arguments [default: the login shell of the user]
+    #[arg(trailing_var_arg = true, value_name = "COMMAND")]
+    command: Vec<String>,
+}
+
+// Where and as whom a program runs.
+#[derive(Args, Default)]
+pub struct Shell {
+    /// Name of the container, or @ID
+    container: String,
     /// Environment variable for the program; may be repeated
     #[arg(short, long, value_name = "NAME=VALUE", value_parser = args::pair)]
     env: Vec<(String, String)>,
@@ -53,9 +63,6 @@ pub struct Exec {
     /// 33:33 [default: as for the container's main program]
     #[arg(short, long, value_name = "USER[:GROUP]", default_value = "", hide_default_value = true)]
     user: String,
-    /// Program to run, with its arguments [default: the login shell of the user]
-    #[arg(last = true, value_name = "COMMAND")]
-    command: Vec<String>,
 }
 
 #[derive(Args)]
@@ -83,13 +90,19 @@ pub struct Logs {
 impl Exec {
     /// Returns the order to run `command` as root, with standard input.
     pub(super) fn in_rescue(container: String, command: Vec<String>) -> Exec {
-        Exec { container, interactive: true, env: Vec::new(), workdir: String::new(), user: String::new(), command }
+        Exec { interactive: true, shell: Shell { container, ..Shell::default() }, command }
+    }
+}
+
+impl From<Shell> for Exec {
+    fn from(shell: Shell) -> Exec {
+        Exec { interactive: true, shell, command: Vec::new() }
     }
 }
 
 /// Runs the program. Errs with [`Exited`] if its exit code is not 0.
 pub async fn exec(session: &Session, asked: Exec) -> Result<()> {
-    let container = asked.container.clone();
+    let container = asked.shell.container.clone();
     let interactive = asked.interactive || asked.command.is_empty();
     let for_people = !session.format.is_for_programs();
     let on_terminal = interactive && for_people && io::stdin().is_terminal() && io::stdout().is_terminal();
@@ -203,7 +216,7 @@ fn type_on(say: &mpsc::Sender<v1::ExecRequest>, on_terminal: bool) {
 }
 
 fn start(asked: Exec, terminal: Option<v1::TerminalSize>) -> v1::ExecStart {
-    let Exec { container, interactive: _, env, workdir, user, command } = asked;
+    let Exec { interactive: _, shell: Shell { container, env, workdir, user }, command } = asked;
     let mut environment: HashMap<String, String> = env.into_iter().collect();
     if let (Some(_), Ok(kind)) = (&terminal, std::env::var("TERM")) {
         environment.entry("TERM".to_owned()).or_insert(kind);
@@ -309,4 +322,32 @@ pub async fn logs(session: &Session, Logs { container, tail, since, follow }: Lo
         session.print("LogsReply", &whole, String::new);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        exec: Exec,
+    }
+
+    #[test]
+    fn options_end_with_the_program_or_with_two_dashes() {
+        for (line, user, command) in [
+            ("web ls -l -u x", "", "ls -l -u x"),
+            ("-u a web ls --help", "a", "ls --help"),
+            ("web -u a ls -- x", "a", "ls -- x"),
+            ("web -u a -- ls -- x", "a", "ls -- x"),
+            ("web -- -u a", "", "-u a"),
+            ("web -u a", "a", ""),
+        ] {
+            let Line { exec } = Line::try_parse_from(["exec"].into_iter().chain(line.split(' '))).expect(line);
+            assert_eq!((&*exec.shell.container, &*exec.shell.user, &*exec.command.join(" ")), ("web", user, command));
+        }
+    }
 }

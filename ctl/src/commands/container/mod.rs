@@ -1,6 +1,6 @@
 //! `container`: creates, runs, moves and inspects containers.
 
-pub(super) mod snapshots;
+pub mod snapshots;
 mod batch;
 mod before;
 mod boot;
@@ -12,7 +12,8 @@ pub(super) mod wait;
 mod drill;
 mod hold;
 pub(super) mod moves;
-mod exec;
+pub mod exec;
+mod several;
 mod exec_end;
 mod display;
 mod usage;
@@ -39,6 +40,7 @@ use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus, returns_at_on
 use before::Before;
 use boot::booted;
 use display::{listed, node_of, runs, shown, state, why};
+use several::Targets;
 
 #[derive(Subcommand)]
 pub enum Container {
@@ -74,21 +76,21 @@ pub enum Container {
         #[arg(long)]
         stale: bool,
     },
-    /// Starts a container
+    /// Starts containers
     #[command(mut_args(returns_at_once))]
-    Start(Target),
-    /// Stops a container and releases its capacity on the node; its definition and data are kept
+    Start(Targets),
+    /// Stops containers; releases their capacity, and keeps their definitions and data
     #[command(mut_args(returns_at_once))]
     Stop {
         #[command(flatten)]
-        target: Target,
-        /// Kill it without its stop grace, also if a stop is under way
+        targets: Targets,
+        /// Kill without the stop grace, also if a stop is under way
         #[arg(short, long)]
         force: bool,
     },
-    /// Stops a container and starts it again
+    /// Stops containers and starts them again
     #[command(mut_args(returns_at_once))]
-    Restart(Target),
+    Restart(Targets),
     /// Moves a container to another node or storage, and waits; live if possible, else by restart
     Move {
         #[command(flatten)]
@@ -161,10 +163,10 @@ pub enum Container {
     },
     #[command(flatten)]
     Data(snapshots::Data),
-    /// Stops and deletes a container; `container undelete` brings it back, until `storage discard` removes its files
+    /// Stops and deletes containers; `container undelete` brings one back, until `storage discard` removes its files
     #[command(visible_aliases = ["remove", "rm"])]
     #[command(mut_args(returns_at_once))]
-    Delete(Target),
+    Delete(Targets),
     /// Brings a deleted container back with its files and snapshots, stopped
     Undelete(deletion::Undelete),
     /// Stops a container and opens a shell on its files, also if it cannot boot
@@ -179,6 +181,8 @@ pub enum Container {
     },
     /// Runs a program in a container, and returns its exit code
     Exec(exec::Exec),
+    /// Opens a login shell in a container
+    Shell(exec::Shell),
     /// Opens the console of a system container; Ctrl-] closes it
     Console(exec::Console),
     /// Prints the output of a container
@@ -297,20 +301,7 @@ pub async fn run(session: &Session, command: Container) -> Result<()> {
         Container::Create { spec } => create(session, *spec, v1::DesiredState::Stopped, false).await,
         Container::Run { spec, wait } => create(session, *spec, v1::DesiredState::Running, wait.or(true)).await,
         Container::BatchCreate { file } => batch::create(session, &file).await,
-        Container::List(asked) => {
-            let state = asked.state.map_or(v1::ContainerState::Unspecified, State::message) as i32;
-            let request = v1::ListContainersRequest {
-                page: None,
-                node: asked.node,
-                annotations: asked.annotations,
-                state,
-                stale: asked.stale,
-                ..Default::default()
-            };
-            let reply = session.client.ask_all(request).await.context("list the containers")?;
-            session.print("ListContainersReply", &reply, || listed(&reply.containers, session.is_wide()));
-            Ok(())
-        }
+        Container::List(asked) => list(session, asked).await,
         Container::Show { container, stale } => {
             let request = v1::GetContainerRequest { container: container.clone(), stale, ..Default::default() };
             let reply = session.client.ask(request).await.with_context(|| format!("show {container}"))?;
@@ -318,9 +309,9 @@ pub async fn run(session: &Session, command: Container) -> Result<()> {
             session.print("GetContainerReply", &reply, || shown(&reply.container.clone().unwrap_or_default(), volume));
             Ok(())
         }
-        Container::Start(target) => start(session, target).await,
-        Container::Stop { target, force } => stop(session, target, force).await,
-        Container::Restart(target) => restart(session, target).await,
+        Container::Start(targets) => targets.each(session, async |it| start(session, it).await).await,
+        Container::Stop { targets, force } => targets.each(session, async |it| stop(session, it, force).await).await,
+        Container::Restart(targets) => targets.each(session, async |it| restart(session, it).await).await,
         Container::Move { target, to, storage: Some(storage), disk, .. } => {
             moves::to_storage(session, target, storage, to, disk.unwrap_or(0)).await
         }
@@ -360,7 +351,7 @@ pub async fn run(session: &Session, command: Container) -> Result<()> {
             session.change(request, &doing, &format!("{container} has its full budgets again")).await
         }
         Container::Data(command) => snapshots::run(session, command).await,
-        Container::Delete(target) => deletion::delete(session, target).await,
+        Container::Delete(targets) => targets.each(session, async |it| deletion::delete(session, it).await).await,
         Container::Undelete(asked) => deletion::undelete(session, asked).await,
         Container::Rescue(asked) => Box::pin(rescue::run(session, asked)).await,
         Container::Why { container, stale } => {
@@ -370,6 +361,7 @@ pub async fn run(session: &Session, command: Container) -> Result<()> {
             Ok(())
         }
         Container::Exec(asked) => exec::exec(session, asked).await,
+        Container::Shell(asked) => exec::exec(session, asked.into()).await,
         Container::Console(asked) => exec::console(session, asked).await,
         Container::Logs(asked) => exec::logs(session, asked).await,
         Container::Stats(asked) => usage::stats(session, asked).await,
@@ -384,6 +376,21 @@ pub async fn run(session: &Session, command: Container) -> Result<()> {
         }
         Container::BatchAnnotate { file } => batch::annotate(session, &file).await,
     }
+}
+
+pub async fn list(session: &Session, asked: List) -> Result<()> {
+    let state = asked.state.map_or(v1::ContainerState::Unspecified, State::message) as i32;
+    let request = v1::ListContainersRequest {
+        page: None,
+        node: asked.node,
+        annotations: asked.annotations,
+        state,
+        stale: asked.stale,
+        ..Default::default()
+    };
+    let reply = session.client.ask_all(request).await.context("list the containers")?;
+    session.print("ListContainersReply", &reply, || listed(&reply.containers, session.is_wide()));
+    Ok(())
 }
 
 async fn create(session: &Session, spec: Spec, desired: v1::DesiredState, wait: bool) -> Result<()> {

@@ -74,7 +74,7 @@ pub fn way_back(before: &v1::Container, after: &v1::Container) -> String {
     let kept = after.snapshots.iter().filter(is_new).find_map(|it| Some((&it.name, it.replaced.as_ref()?)));
     let (Some((snapshot, kept)), Some(spec)) = (kept, &after.spec) else { return String::new() };
     let until = utc(kept.expires_unix_ms);
-    format!("\nuntil {until}, `quoratectl container restore {} {snapshot}` brings back the old files", spec.name)
+    format!("\nuntil {until}, `quoratectl snapshot restore {} {snapshot}` brings back the old files", spec.name)
 }
 
 impl Restore<'_> {

@@ -31,42 +31,73 @@ pub struct Target {
 pub const DONE: &str = "done";
 
 #[derive(Subcommand)]
-pub enum Data {
+pub enum Snapshot {
     /// Takes a snapshot of a container's data, on the same storage, and waits until it is done. A running container is
     /// paused for a moment
-    Snapshot {
-        #[command(flatten)]
-        target: Target,
-        /// Name of the snapshot
-        name: String,
-        /// Longest pause of a running container. If that is too short, the snapshot is not crash-consistent, and
-        /// the command exits with 1 [default: 10s]
-        #[arg(long, value_name = "TIME", value_parser = args::positive_millis)]
-        pause_max: Option<u64>,
-    },
+    #[command(alias = "add", after_help = "Example: quoratectl snapshot create web before-upgrade")]
+    Create(Create),
     /// Lists the snapshots of a container, oldest first
-    Snapshots {
-        /// Name of the container, or @ID
-        container: String,
-    },
+    #[command(alias = "ls")]
+    List(List),
     /// Replaces the data of a stopped container by a snapshot, and waits until it is done. What it replaces is kept as
     /// another snapshot for three days
-    Restore {
-        /// Name of the container, or @ID
-        container: String,
-        /// Name of the snapshot
-        name: String,
-        #[command(flatten)]
-        options: replacing::Options,
-    },
-    /// Removes a snapshot, and waits until it is done
-    #[command(visible_alias = "delete-snapshot")]
-    RemoveSnapshot {
-        #[command(flatten)]
-        target: Target,
-        /// Name of the snapshot
-        name: String,
-    },
+    #[command(after_help = "Example: quoratectl snapshot restore web before-upgrade --restart")]
+    Restore(Restore),
+    /// Deletes a snapshot, and waits until it is done
+    #[command(aliases = ["remove", "rm"])]
+    Delete(Delete),
+}
+
+#[derive(Args)]
+pub struct Create {
+    #[command(flatten)]
+    target: Target,
+    /// Name of the snapshot
+    name: String,
+    /// Longest pause of a running container. If that is too short, the snapshot is not crash-consistent, and
+    /// the command exits with 1 [default: 10s]
+    #[arg(long, value_name = "TIME", value_parser = args::positive_millis)]
+    pause_max: Option<u64>,
+}
+
+#[derive(Args)]
+pub struct List {
+    /// Name of the container, or @ID
+    container: String,
+}
+
+#[derive(Args)]
+pub struct Restore {
+    /// Name of the container, or @ID
+    container: String,
+    /// Name of the snapshot
+    name: String,
+    #[command(flatten)]
+    options: replacing::Options,
+}
+
+#[derive(Args)]
+pub struct Delete {
+    #[command(flatten)]
+    target: Target,
+    /// Name of the snapshot
+    name: String,
+}
+
+#[derive(Subcommand)]
+pub enum Data {
+    /// Takes a snapshot, as `quoratectl snapshot create` does
+    #[command(hide = true, after_help = "`quoratectl snapshot --help` lists the commands for snapshots.")]
+    Snapshot(Create),
+    /// Lists snapshots, as `quoratectl snapshot list` does
+    #[command(hide = true)]
+    Snapshots(List),
+    /// Restores a snapshot, as `quoratectl snapshot restore` does
+    #[command(hide = true)]
+    Restore(Restore),
+    /// Deletes a snapshot, as `quoratectl snapshot delete` does
+    #[command(hide = true, alias = "delete-snapshot")]
+    RemoveSnapshot(Delete),
     /// Creates a copy of a container with its data, and waits until it is done. The container must be stopped, unless a
     /// snapshot is copied
     Clone {
@@ -112,28 +143,22 @@ pub enum Data {
     },
 }
 
+pub async fn snapshot(session: &Session, command: Snapshot) -> Result<()> {
+    match command {
+        Snapshot::Create(asked) => create(session, asked).await,
+        Snapshot::List(asked) => list(session, asked).await,
+        Snapshot::Restore(asked) => restore(session, asked).await,
+        Snapshot::Delete(asked) => delete(session, asked).await,
+    }
+}
+
 pub async fn run(session: &Session, command: Data) -> Result<()> {
     let request_id = String::new();
     match command {
-        Data::Snapshot { target: Target { container, wait }, name, pause_max } => {
-            let pause_max_ms = pause_max.unwrap_or(0);
-            let asked = v1::TakeSnapshotRequest {
-                request_id,
-                container: container.clone(),
-                name: name.clone(),
-                live: true,
-                pause_max_ms,
-            };
-            let words = (format!("taking snapshot {name}"), format!("{container} has snapshot {name}"));
-            work(session, asked, &container, wait, words).await
-        }
-        Data::Restore { container, name, options } => restore(session, container, name, options).await,
-        Data::RemoveSnapshot { target: Target { container, wait }, name } => {
-            let asked =
-                v1::RemoveSnapshotRequest { request_id, container: container.clone(), name: name.clone(), live: true };
-            let words = (format!("removing snapshot {name}"), format!("snapshot {name} is removed"));
-            work(session, asked, &container, wait, words).await
-        }
+        Data::Snapshot(asked) => create_or_list(session, asked).await,
+        Data::Snapshots(asked) => list(session, asked).await,
+        Data::Restore(asked) => restore(session, asked).await,
+        Data::RemoveSnapshot(asked) => delete(session, asked).await,
         Data::Clone { target: Target { container, wait }, name, snapshot } => {
             let asked =
                 v1::CloneContainerRequest { request_id, container: container.clone(), name: name.clone(), snapshot };
@@ -156,23 +181,54 @@ pub async fn run(session: &Session, command: Data) -> Result<()> {
             let asked = v1::ImportContainerRequest { request_id, spec, archive: archive.clone(), ..Default::default() };
             begin(session, asked, &name, &format!("archive {archive}"), wait, left_out).await
         }
-        Data::Snapshots { container } => {
-            let request = v1::GetContainerRequest { container: container.clone(), ..Default::default() };
-            let reply = session.client.ask(request).await.with_context(|| format!("read {container}"))?;
-            session.print("GetContainerReply", &reply, || {
-                listed(&reply.container.as_ref().map_or(Vec::new(), |container| container.snapshots.clone()))
-            });
-            Ok(())
-        }
     }
 }
 
-async fn restore(session: &Session, container: String, name: String, options: replacing::Options) -> Result<()> {
+/// `container snapshot list web` has always taken the snapshot `web` of a container named `list`. So it lists only if
+/// there is no such container, and no option asks for a change.
+async fn create_or_list(session: &Session, asked: Create) -> Result<()> {
+    let Create { target: Target { container, wait }, name, pause_max } = &asked;
+    if matches!(container.as_str(), "list" | "ls") && !wait.is_given() && pause_max.is_none() && !session.repeats() {
+        let found = get(session, container).await;
+        let failure = found.as_ref().err().and_then(|error| error.downcast_ref::<Failure>());
+        if failure.is_some_and(|failure| failure.problem().code == Code::NotFound) {
+            return list(session, List { container: name.clone() }).await;
+        }
+        found?;
+    }
+    if Snapshot::has_subcommand(container) && !session.format.is_for_programs() {
+        eprintln!("note: {container} is read as the name of a container; see `quoratectl snapshot {container} --help`");
+    }
+    create(session, asked).await
+}
+
+async fn create(session: &Session, asked: Create) -> Result<()> {
+    let Create { target: Target { container, wait }, name, pause_max } = asked;
+    let words = (format!("taking snapshot {name}"), format!("{container} has snapshot {name}"));
+    let (request_id, pause_max_ms) = (String::new(), pause_max.unwrap_or(0));
+    let asked = v1::TakeSnapshotRequest { request_id, container: container.clone(), name, live: true, pause_max_ms };
+    work(session, asked, &container, wait, words).await
+}
+
+async fn list(session: &Session, List { container }: List) -> Result<()> {
+    let request = v1::GetContainerRequest { container: container.clone(), ..Default::default() };
+    let reply = session.client.ask(request).await.with_context(|| format!("read {container}"))?;
+    session.print("GetContainerReply", &reply, || listed(reply.container.as_ref().map_or(&[], |it| &it.snapshots)));
+    Ok(())
+}
+
+async fn delete(session: &Session, Delete { target: Target { container, wait }, name }: Delete) -> Result<()> {
+    let words = (format!("removing snapshot {name}"), format!("snapshot {name} is removed"));
+    let asked = v1::RemoveSnapshotRequest { request_id: String::new(), container: container.clone(), name, live: true };
+    work(session, asked, &container, wait, words).await
+}
+
+async fn restore(session: &Session, Restore { container, name, options }: Restore) -> Result<()> {
     let request_id = session.client.request_id();
     let before = get(session, &container).await?;
     let snapshot = before.snapshots.iter().find(|it| it.name == name);
     if snapshot.is_none() && (options.plan || options.restart) {
-        let next = format!("`quoratectl container snapshots {container}` lists them");
+        let next = format!("`quoratectl snapshot list {container}` lists them");
         bail!(CliError::missing(format!("{container} has no snapshot {name}"), next));
     }
     let path = snapshot.and_then(|it| it.replaced.as_ref()).map(|it| it.path.as_str()).filter(|it| !it.is_empty());

@@ -179,9 +179,14 @@ impl Fixture {
 
     /// Returns the first lines of a command that does not end.
     pub fn listen(&self, words: &[String]) -> Ended {
+        // A shell prints nothing unless something is typed.
+        let typed = self.cluster.path().join("typed");
+        std::fs::write(&typed, "echo inside\n").expect("a file");
+        let is_shell = words.iter().any(|word| word == "shell");
+        let input = if is_shell { std::fs::File::open(typed).expect("written").into() } else { Stdio::null() };
         let words = Fixture::options(self.format, &self.server, words.iter().cloned());
         let mut command = Command::new(program("quoratectl"));
-        let command = command.args(words).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let command = command.args(words).stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("it starts");
         let mut out = String::new();
         let mut begun = 0;
