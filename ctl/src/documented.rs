@@ -55,7 +55,7 @@ fn commands(page: &str) -> Vec<(Context, String)> {
 }
 
 /// Splits a command into words as a shell does, up to a pipe, a redirection or a comment.
-fn words(command: &str) -> Vec<String> {
+pub fn words(command: &str) -> Vec<String> {
     let (mut words, mut quote) = (vec![String::new()], None);
     for letter in command.chars() {
         let word = words.last_mut().expect("there is always one");
@@ -109,6 +109,21 @@ fn every_command_in_the_manual_parses() {
     let of_page =
         |(file, page): (PathBuf, String)| commands(&page).into_iter().map(move |(place, it)| (file.clone(), place, it));
     all_parse(pages.into_iter().flat_map(of_page).collect());
+}
+
+#[test]
+fn the_manual_has_only_the_spellings_that_help_shows() {
+    let root = Cli::command();
+    for (file, page) in [files("README.md", "md"), files("docs", "md")].concat() {
+        for (_, line) in commands(&page) {
+            let mut command = &root;
+            for word in words(&line) {
+                let Some(below) = command.find_subcommand(&word) else { break };
+                assert!(below.get_name() == word && !below.is_hide_set(), "{}: {line}", file.display());
+                command = below;
+            }
+        }
+    }
 }
 
 #[test]

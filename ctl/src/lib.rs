@@ -8,6 +8,7 @@ mod commands;
 mod documented;
 #[cfg(test)]
 mod mock;
+mod help;
 mod identity;
 mod manifest;
 mod output;
@@ -21,7 +22,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::error::ErrorKind;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use serde_json::json;
 
 use commands::status::Monitoring;
@@ -36,7 +38,9 @@ use session::{Global, Session};
     name = "quoratectl",
     version,
     about = "Manages a Quorate cluster",
-    after_help = errors::EXIT_CODES,
+    after_help = "Examples:\n  quoratectl container run web --template debian/13 --memory 1G\n  \
+                  quoratectl container shell web\n  quoratectl container list",
+    after_long_help = errors::EXIT_CODES,
     max_term_width = 110,
     subcommand_required = true,
     arg_required_else_help = true
@@ -60,7 +64,7 @@ enum Command {
     Logout(account::Logout),
     /// Shows your account and its role
     Whoami,
-    /// Reports the health of the cluster, and lists its problems, worst first
+    /// Reports the health of the cluster; lists its problems, worst first
     Status(Monitoring),
     /// Manages accounts: who may use the cluster
     #[command(subcommand)]
@@ -173,8 +177,13 @@ pub fn main() -> ExitCode {
 /// Reads a command line. `container snapshot VERB …` stands for `snapshot VERB …`, unless it is also a valid
 /// `container snapshot CONTAINER NAME`.
 fn parse(mut words: Vec<OsString>) -> Result<Cli, clap::Error> {
-    let error = match Cli::try_parse_from(&words) {
-        Ok(cli) => return Ok(cli),
+    const HELP: [ErrorKind; 3] =
+        [ErrorKind::DisplayHelp, ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand, ErrorKind::MissingSubcommand];
+    let error = match help::for_parsing(Cli::command()).try_get_matches_from(&words) {
+        Ok(matches) => return Cli::from_arg_matches(&matches),
+        Err(error) if HELP.contains(&error.kind()) => {
+            help::for_reading(Cli::command()).try_get_matches_from(&words).err().unwrap_or(error)
+        }
         Err(error) => error,
     };
     let is_verb = |word: &OsString| word.to_str().is_some_and(container::snapshots::Snapshot::has_subcommand);
@@ -286,11 +295,12 @@ mod tests {
     #[test]
     fn the_command_line_is_sound() {
         Cli::command().debug_assert();
+        help::for_reading(Cli::command()).debug_assert();
     }
 
     #[test]
     fn help_documents_the_exit_codes() {
-        let help = Cli::command().render_help().to_string();
+        let help = Cli::command().render_long_help().to_string();
         assert!(help.contains("Exit codes:") && help.contains("  6  the cluster was reached"), "{help}");
     }
 

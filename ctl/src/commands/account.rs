@@ -44,7 +44,7 @@ impl Role {
 #[derive(Subcommand)]
 pub enum Account {
     /// Creates an account and prints its token, or changes the role of an existing one
-    #[command(visible_alias = "add")]
+    #[command(alias = "add")]
     Create {
         /// Name of the account
         account: String,
@@ -53,7 +53,7 @@ pub enum Account {
         role: Role,
     },
     /// Lists the accounts and their tokens
-    #[command(visible_alias = "ls")]
+    #[command(alias = "ls")]
     List,
     /// Prints a further token for an account, for a program or after the old one was lost
     Token {
@@ -74,7 +74,7 @@ pub enum Account {
         token: String,
     },
     /// Removes an account and revokes its tokens, effective immediately
-    #[command(visible_aliases = ["delete", "rm"])]
+    #[command(aliases = ["delete", "rm"])]
     Remove {
         /// Name of the account
         account: String,

@@ -8,8 +8,8 @@ use clap_complete::Shell;
 use proto::v1;
 use serde_json::json;
 
-use crate::output;
 use crate::session::Session;
+use crate::{help, output};
 
 /// Time for which the Tab key may block a shell.
 const WITHIN: Duration = Duration::from_secs(2);
@@ -41,8 +41,8 @@ pub struct Completion {
 }
 
 pub async fn run(session: &Session, asked: Completion, mut root: Command) -> Result<()> {
-    root.build();
     if asked.names {
+        root.build();
         let kind = next_kind(&root, &asked.words).unwrap_or_default();
         let mut names = tokio::time::timeout(WITHIN, names(session, &kind)).await??;
         // The shell expands these words.
@@ -51,7 +51,7 @@ pub async fn run(session: &Session, asked: Completion, mut root: Command) -> Res
         return Ok(());
     }
     let mut script = b"\n".to_vec();
-    clap_complete::generate(asked.shell, &mut root, "quoratectl", &mut script);
+    clap_complete::generate(asked.shell, &mut help::for_completion(&root), "quoratectl", &mut script);
     let script = String::from_utf8(script)?;
     let script = match asked.shell {
         Shell::Bash => script.replacen(FUNCTION, &format!("{FUNCTION}{BASH}"), 1),

@@ -14,7 +14,7 @@ use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus};
 pub enum Disk {
     /// Creates a shared disk: an image on a shared storage, or a whole device
     #[command(after_help = "Example: quoratectl disk add pg --storage shared --size 20GiB")]
-    #[command(visible_alias = "create")]
+    #[command(alias = "create")]
     Add {
         /// Name of the disk
         name: String,
@@ -64,7 +64,7 @@ pub enum Disk {
         stale: bool,
     },
     /// Lists the shared disks
-    #[command(visible_alias = "ls")]
+    #[command(alias = "ls")]
     List {
         /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
@@ -101,13 +101,13 @@ pub enum Disk {
         #[command(flatten)]
         snapshot: Snapshot,
         /// Print what would happen, and change nothing
-        #[arg(long, visible_alias = "dry-run")]
+        #[arg(long, alias = "dry-run")]
         plan: bool,
     },
     /// Removes a snapshot
     RemoveSnapshot(Snapshot),
     /// Removes a disk that has no members. Its data are left where they are
-    #[command(visible_aliases = ["delete", "rm"])]
+    #[command(aliases = ["delete", "rm"])]
     Remove {
         /// Name of the disk
         name: String,

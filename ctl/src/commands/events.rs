@@ -8,6 +8,7 @@ use crate::output::{Format, dash, emit, escaped, json, line_of_json, table, utc,
 use crate::session::Session;
 
 #[derive(Args)]
+#[command(after_help = "Example: quoratectl events --container web --since 2h")]
 pub struct Events {
     /// Wait for new events and print them, without gaps even if members fail
     #[arg(short, long)]
@@ -19,7 +20,7 @@ pub struct Events {
     #[arg(long, value_name = "TIME", value_parser = crate::args::since, conflicts_with = "from")]
     since: Option<u64>,
     /// Only the newest events, at most 1000
-    #[arg(short = 'n', long, visible_alias = "tail", value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1000), conflicts_with = "from")]
+    #[arg(short = 'n', long, alias = "tail", value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1000), conflicts_with = "from")]
     last: Option<u32>,
     /// Only events about this node
     #[arg(long, default_value = "", hide_default_value = true)]

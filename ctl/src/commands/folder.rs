@@ -17,7 +17,7 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 pub enum Folder {
     /// Registers a directory that nodes have at the same path as a folder; operators can then mount it with --folder
     #[command(after_help = "Example: quoratectl folder add media /mnt/nas/media --mount-point /mnt/nas")]
-    #[command(visible_alias = "create")]
+    #[command(alias = "create")]
     Add {
         /// Name of the folder
         name: String,
@@ -32,14 +32,14 @@ pub enum Folder {
         read_only: bool,
     },
     /// Lists the folders, with the nodes that lack them
-    #[command(visible_alias = "ls")]
+    #[command(alias = "ls")]
     List {
         /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },
     /// Removes a folder that no container mounts; its files stay
-    #[command(visible_aliases = ["delete", "rm"])]
+    #[command(aliases = ["delete", "rm"])]
     Remove {
         /// Name of the folder
         name: String,

@@ -12,7 +12,7 @@ use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus};
 #[derive(Subcommand)]
 pub enum Group {
     /// Adds a group; containers join it with `container run --group`
-    #[command(visible_alias = "create")]
+    #[command(alias = "create")]
     #[command(
         after_help = "Example: quoratectl group add shop --prefer node-1,node-2/node-3 --failback window=Sat,02:00-05:00 --failback-by-restart"
     )]
@@ -20,14 +20,14 @@ pub enum Group {
     /// Changes a group, effective immediately; omitted options keep their values
     Set(Spec),
     /// Lists the groups
-    #[command(visible_alias = "ls")]
+    #[command(alias = "ls")]
     List {
         /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },
     /// Shows a group and its members, why it runs where it does, and what it waits for
-    #[command(visible_alias = "why")]
+    #[command(alias = "why")]
     Show {
         /// Name of the group
         group: String,
@@ -50,7 +50,7 @@ pub enum Group {
         to: String,
     },
     /// Removes a group without members
-    #[command(visible_aliases = ["delete", "rm"])]
+    #[command(aliases = ["delete", "rm"])]
     Remove {
         /// Name of the group
         group: String,

@@ -13,10 +13,10 @@ use crate::{args, text};
 #[derive(Subcommand)]
 pub enum Notify {
     /// Adds a target, or replaces the one with that name
-    #[command(visible_alias = "add")]
+    #[command(alias = "add")]
     Set(Target),
     /// Lists the targets, without their secrets
-    #[command(visible_alias = "ls")]
+    #[command(alias = "ls")]
     List(Read),
     /// Lists the last messages
     History(Read),
@@ -26,7 +26,7 @@ pub enum Notify {
         name: String,
     },
     /// Removes a target with its secrets
-    #[command(visible_aliases = ["delete", "rm"])]
+    #[command(aliases = ["delete", "rm"])]
     Remove {
         /// Name of the target
         name: String,

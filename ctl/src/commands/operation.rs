@@ -17,7 +17,7 @@ const TURN_MS: u64 = 1_000;
 #[derive(Subcommand)]
 pub enum Operation {
     /// Lists the operations that are under way
-    #[command(visible_alias = "ls")]
+    #[command(alias = "ls")]
     List {
         /// Also the last 100 that have ended
         #[arg(short, long)]

@@ -13,7 +13,7 @@ use crate::session::Session;
 #[derive(Args, Clone, Debug, Default)]
 pub struct Planning {
     /// Show what would start, stop and move, and change nothing
-    #[arg(long, visible_alias = "dry-run")]
+    #[arg(long, alias = "dry-run")]
     plan: bool,
     /// Act only if the plan is still the one that --plan showed with this digest
     #[arg(long, value_name = "DIGEST", conflicts_with = "plan", value_parser = clap::builder::NonEmptyStringValueParser::new())]

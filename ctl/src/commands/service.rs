@@ -17,7 +17,7 @@ const BUCKETS: u32 = 1_024;
 pub enum Service {
     /// Creates a service, and waits until nodes receive its VIPs
     #[command(after_help = "Example: quoratectl service add web --address lan=10.78.0.80 --port 443 --port 53/udp")]
-    #[command(visible_alias = "create")]
+    #[command(alias = "create")]
     Add {
         /// Name of the service
         name: String,
@@ -54,7 +54,7 @@ pub enum Service {
         stale: bool,
     },
     /// Lists the services
-    #[command(visible_alias = "ls")]
+    #[command(alias = "ls")]
     List {
         /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
@@ -97,7 +97,7 @@ pub enum Service {
     /// Stops waiting for the connections of a backend that is being stopped or moved, or has been taken out
     EndDrain(Member),
     /// Removes a service that has no backends, and frees its VIPs
-    #[command(visible_aliases = ["delete", "rm"])]
+    #[command(aliases = ["delete", "rm"])]
     Remove {
         /// Name of the service
         name: String,

@@ -34,7 +34,7 @@ pub enum Storage {
     #[command(after_help = "Examples:\n  quoratectl storage add mirrored --mirror /var/lib/quorate/mirror\n  \
                             quoratectl storage add ceph --rbd containers\n  quoratectl storage add shared --loop /mnt/nfs\n  \
                             quoratectl storage add san --device /dev/disk/by-id/wwn-0x6001405a0e6f4c21b7d3a9e5f8c1d2b4")]
-    #[command(visible_alias = "create")]
+    #[command(alias = "create")]
     Add {
         /// Name of the storage
         name: String,
@@ -53,14 +53,14 @@ pub enum Storage {
         stale: bool,
     },
     /// Lists the storages
-    #[command(visible_alias = "ls")]
+    #[command(alias = "ls")]
     List {
         /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },
     /// Removes a storage that no container uses; its files stay
-    #[command(visible_aliases = ["delete", "rm"])]
+    #[command(aliases = ["delete", "rm"])]
     Remove {
         /// Name of the storage
         name: String,

@@ -10,6 +10,7 @@ mod drills;
 mod encrypted;
 mod formats;
 mod groups;
+mod help;
 mod configuration;
 mod confirm_down;
 mod exec;

@@ -44,7 +44,7 @@ pub struct Files {
     #[arg(short = 'f', long = "file", value_name = "PATH", required = true)]
     files: Vec<PathBuf>,
     /// Print what would be done, without doing it
-    #[arg(long, visible_alias = "plan")]
+    #[arg(long, alias = "plan")]
     dry_run: bool,
 }
 
@@ -54,7 +54,7 @@ pub struct Apply {
     #[command(flatten)]
     files: Files,
     /// Restart running containers where a change needs it [default: the change takes effect at their next start]
-    #[arg(long, visible_alias = "now")]
+    #[arg(long, alias = "now")]
     restart: bool,
     /// Create new containers without starting them; existing ones are not stopped
     #[arg(long)]

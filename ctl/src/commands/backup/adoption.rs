@@ -35,7 +35,7 @@ pub struct Adopt {
     #[arg(long)]
     stopped: bool,
     /// Print what would be taken over, without doing it
-    #[arg(long, visible_alias = "dry-run", conflicts_with = "old_cluster_is_off")]
+    #[arg(long, alias = "dry-run", conflicts_with = "old_cluster_is_off")]
     plan: bool,
 }
 

@@ -56,7 +56,7 @@ pub struct RestoreCluster {
     #[arg(long)]
     stopped: bool,
     /// Print what would be restored, without doing it
-    #[arg(long, visible_alias = "dry-run")]
+    #[arg(long, alias = "dry-run")]
     plan: bool,
     #[command(flatten)]
     on: On,

@@ -48,7 +48,8 @@ pub enum Backup {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Restores the newest backup of containers without networks, starts the copies, and waits for their health checks
+    /// Tests backups; restores the newest of each container without networks, starts the copies, and waits for their
+    /// health checks
     Verify {
         /// Containers whose backups are verified [default: all that should run and have one]
         containers: Vec<String>,

@@ -70,7 +70,7 @@ pub struct RestoreDisk {
     #[arg(long, value_name = "NAME")]
     storage: Option<String>,
     /// Print what would happen, and change nothing
-    #[arg(long, visible_alias = "dry-run")]
+    #[arg(long, alias = "dry-run")]
     plan: bool,
     #[command(flatten)]
     on: On,

@@ -28,7 +28,7 @@ pub enum Target {
         and that of a REST server from RESTIC_REST_USERNAME and RESTIC_REST_PASSWORD.\n\n\
         Example: quoratectl backup target add offsite s3:https://s3.example.org/backups"
     )]
-    #[command(visible_alias = "create")]
+    #[command(alias = "create")]
     Add {
         /// Name of the target
         name: String,
@@ -56,7 +56,7 @@ pub enum Target {
         writable: bool,
     },
     /// Lists the targets with their schedules
-    #[command(visible_alias = "ls")]
+    #[command(alias = "ls")]
     List {
         /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
@@ -73,7 +73,7 @@ pub enum Target {
         name: Option<String>,
     },
     /// Removes a target and the cluster's copy of its password; its backups stay where they are
-    #[command(visible_aliases = ["delete", "rm"])]
+    #[command(aliases = ["delete", "rm"])]
     Remove {
         /// Name of the target
         name: String,

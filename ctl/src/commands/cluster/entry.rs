@@ -38,7 +38,7 @@ pub struct Secure {
     #[arg(long)]
     finish: bool,
     /// Only list the members and nodes that have not moved to the new CA yet
-    #[arg(long, visible_alias = "plan", conflicts_with = "finish")]
+    #[arg(long, alias = "plan", conflicts_with = "finish")]
     dry_run: bool,
 }
 

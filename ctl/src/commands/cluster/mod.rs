@@ -82,7 +82,7 @@ pub enum Cluster {
         enrol: bool,
     },
     /// Removes a member from the control plane; its id is never used again
-    #[command(visible_alias = "delete-member")]
+    #[command(alias = "delete-member")]
     RemoveMember {
         /// Name of the member, or @ID
         member: String,

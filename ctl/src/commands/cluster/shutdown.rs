@@ -21,7 +21,7 @@ pub struct Shutdown {
     #[arg(long, value_name = "TIME", value_parser = args::positive_millis)]
     within: Option<u64>,
     /// Show which containers would stop, in which order and how long that may take; change nothing
-    #[arg(long, visible_alias = "dry-run")]
+    #[arg(long, alias = "dry-run")]
     plan: bool,
     #[command(flatten)]
     wait: Wait,

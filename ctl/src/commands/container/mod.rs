@@ -45,15 +45,14 @@ use several::Targets;
 #[derive(Subcommand)]
 pub enum Container {
     /// Creates a container without starting it; `container start` starts it
-    #[command(visible_alias = "add")]
+    #[command(alias = "add")]
+    #[command(after_help = "Example: quoratectl container create web --template debian/13 --memory 1G")]
     Create {
         #[command(flatten)]
         spec: Box<Spec>,
     },
     /// Creates a container and waits until it runs; a system, until it has booted
-    #[command(
-        after_help = "Example: quoratectl container run web --template debian/13 --network lan --publish 8080:80"
-    )]
+    #[command(after_help = "Example: quoratectl container run web --template debian/13 --memory 1G")]
     Run {
         #[command(flatten)]
         spec: Box<Spec>,
@@ -66,7 +65,8 @@ pub enum Container {
         file: PathBuf,
     },
     /// Lists the containers
-    #[command(visible_alias = "ls")]
+    #[command(alias = "ls")]
+    #[command(after_help = "Example: quoratectl container list --node node-1")]
     List(List),
     /// Shows everything about a container
     Show {
@@ -78,9 +78,11 @@ pub enum Container {
     },
     /// Starts containers
     #[command(mut_args(returns_at_once))]
+    #[command(after_help = "Example: quoratectl container start db web --wait")]
     Start(Targets),
     /// Stops containers; releases their capacity, and keeps their definitions and data
     #[command(mut_args(returns_at_once))]
+    #[command(after_help = "Example: quoratectl container stop web db --wait")]
     Stop {
         #[command(flatten)]
         targets: Targets,
@@ -90,8 +92,10 @@ pub enum Container {
     },
     /// Stops containers and starts them again
     #[command(mut_args(returns_at_once))]
+    #[command(after_help = "Example: quoratectl container restart web --wait")]
     Restart(Targets),
     /// Moves a container to another node or storage, and waits; live if possible, else by restart
+    #[command(after_help = "Example: quoratectl container move web --to node-2")]
     Move {
         #[command(flatten)]
         target: Target,
@@ -164,8 +168,9 @@ pub enum Container {
     #[command(flatten)]
     Data(snapshots::Data),
     /// Stops and deletes containers; `container undelete` brings one back, until `storage discard` removes its files
-    #[command(visible_aliases = ["remove", "rm"])]
+    #[command(aliases = ["remove", "rm"])]
     #[command(mut_args(returns_at_once))]
+    #[command(after_help = "Example: quoratectl container delete web")]
     Delete(Targets),
     /// Brings a deleted container back with its files and snapshots, stopped
     Undelete(deletion::Undelete),
@@ -182,10 +187,12 @@ pub enum Container {
     /// Runs a program in a container, and returns its exit code
     Exec(exec::Exec),
     /// Opens a login shell in a container
+    #[command(after_help = "Example: quoratectl container shell web --user www-data")]
     Shell(exec::Shell),
     /// Opens the console of a system container; Ctrl-] closes it
     Console(exec::Console),
     /// Prints the output of a container
+    #[command(after_help = "Example: quoratectl container logs web --tail 20 --follow")]
     Logs(exec::Logs),
     /// Shows what containers use of CPU, memory, network, disk and their volume, now or in the past
     Stats(usage::Stats),

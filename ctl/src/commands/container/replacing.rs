@@ -19,7 +19,7 @@ const INTERRUPTED: i32 = 130;
 #[derive(Args, Clone, Copy)]
 pub struct Options {
     /// Print what would happen, and change nothing
-    #[arg(long, visible_alias = "dry-run")]
+    #[arg(long, alias = "dry-run")]
     pub plan: bool,
     /// Stop the container if it runs, and start it again afterwards, also if the restore fails
     #[arg(long, conflicts_with = "no_wait")]

@@ -29,7 +29,7 @@ const KEPT_UNLESS_EMPTY: [&str; 3] = ["protected", "user", "stopSignal"];
     mut_args(without_default),
     after_help = "An option that may be repeated replaces its whole list, but --env and --annotation add. Memory, CPU and the \
                   rules of placement change at once; the answer names what waits for the next start.\n\n\
-                  Example: quoratectl container set web --disk 40GiB --add-network dmz --unset ports"
+                  Example: quoratectl container set web --memory 2G --add-network dmz"
 )]
 pub struct Set {
     /// Name of the container, or @ID
@@ -50,7 +50,7 @@ pub struct Set {
     #[arg(long, requires = "now")]
     wait: bool,
     /// Show what would change, and change nothing
-    #[arg(long, visible_alias = "dry-run", conflicts_with = "wait")]
+    #[arg(long, alias = "dry-run", conflicts_with = "wait")]
     plan: bool,
     #[command(flatten)]
     options: Options,

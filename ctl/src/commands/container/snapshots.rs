@@ -133,7 +133,7 @@ pub enum Data {
         #[arg(long, value_name = "PATH", conflicts_with_all = ["archive", "template", "apps"])]
         from: Option<PathBuf>,
         /// Print the manifest and each difference from the original, and change nothing
-        #[arg(long, visible_alias = "dry-run", requires = "from")]
+        #[arg(long, alias = "dry-run", requires = "from")]
         plan: bool,
         /// Node that receives the upload [default: one that is up and can take it]
         #[arg(long, value_name = "NODE", requires = "from")]

@@ -29,7 +29,7 @@ pub struct Set {
     #[command(flatten)]
     definition: Definition,
     /// Print what would change, without changing it
-    #[arg(long, visible_alias = "dry-run", conflicts_with = "default")]
+    #[arg(long, alias = "dry-run", conflicts_with = "default")]
     plan: bool,
     /// Restart the running containers that need it
     #[arg(long, conflicts_with = "default")]

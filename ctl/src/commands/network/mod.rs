@@ -17,7 +17,7 @@ pub enum Network {
     #[command(
         after_help = "Example: quoratectl network add lan --subnet 10.78.0.0/16 --bridge br0 --pool 10.78.1.1-10.78.1.250"
     )]
-    #[command(visible_alias = "create")]
+    #[command(alias = "create")]
     Add {
         /// Name of the network
         name: String,
@@ -35,14 +35,14 @@ pub enum Network {
         stale: bool,
     },
     /// Lists the networks
-    #[command(visible_alias = "ls")]
+    #[command(alias = "ls")]
     List {
         /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
         stale: bool,
     },
     /// Removes a network that no container is attached to
-    #[command(visible_aliases = ["delete", "rm"])]
+    #[command(aliases = ["delete", "rm"])]
     Remove {
         /// Name of the network
         name: String,

@@ -28,7 +28,7 @@ pub enum Node {
     /// Prints the configuration that puts this machine's network interface into a bridge for containers, or applies it
     Bridge(bridge::Bridge),
     /// Lists the nodes
-    #[command(visible_alias = "ls")]
+    #[command(alias = "ls")]
     List(List),
     /// Shows everything about a node
     Show {
@@ -57,6 +57,7 @@ pub enum Node {
         node: String,
     },
     /// Moves all containers off a node, and waits until it is empty; `node cordon` pauses this, `node return` ends it
+    #[command(after_help = "Example: quoratectl node drain node-1 --plan")]
     Drain(drain::Drain),
     /// Reboots a node without moving its containers: they stop, and start there again if it is back in time
     Reboot(drain::Reboot),
@@ -83,7 +84,7 @@ pub enum Node {
     /// Confirms that a machine is off, so that its containers can start elsewhere
     ConfirmDown(ConfirmDown),
     /// Removes a node that has left or is fenced; its id is never used again
-    #[command(visible_aliases = ["delete", "rm"])]
+    #[command(aliases = ["delete", "rm"])]
     Remove {
         /// Name of the node, or @ID
         node: String,

@@ -105,7 +105,7 @@ pub enum Template {
         password_file: Option<PathBuf>,
     },
     /// Lists the templates, with the nodes that lack them or have not reported yet
-    #[command(visible_alias = "ls")]
+    #[command(alias = "ls")]
     List {
         /// Read the local state of one member, which may be outdated; works without a majority
         #[arg(long)]
@@ -133,7 +133,7 @@ pub enum Template {
     /// digest. After an interruption, run it again: complete copies are not made again.
     Sync(sync::Sync),
     /// Removes a template that no container uses, with its files if it was imported and no other template shares them
-    #[command(visible_aliases = ["delete", "rm"])]
+    #[command(aliases = ["delete", "rm"])]
     Remove {
         /// Name of the template
         name: String,
