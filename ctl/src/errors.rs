@@ -97,13 +97,33 @@ pub fn report(error: &anyhow::Error, format: Format) -> u8 {
     if format.is_for_programs() {
         eprint!("{}", format.of(&problem(error)));
     } else {
-        eprintln!("quoratectl: {}", escaped(&format!("{error:#}")));
+        eprintln!("quoratectl: {}", escaped(&for_people(error)));
         let next = next(error);
         if !next.is_empty() {
             eprintln!("next: {}", escaped(&next));
         }
     }
     exit_code(error)
+}
+
+/// Returns the error with what was being done. The cluster's words for an object that is missing or exists already name
+/// its kind and its name, so these are not repeated before them.
+fn for_people(error: &anyhow::Error) -> String {
+    let mut parts: Vec<String> = error.chain().map(ToString::to_string).collect();
+    if let Some(Failure::Problem(problem)) = error.downcast_ref()
+        && matches!(problem.code, Code::NotFound | Code::AlreadyExists)
+        && let Some(cause) = parts.last_mut()
+    {
+        // An index tells which of several objects in a file is meant.
+        let field = problem.field.clone().filter(|it| it.contains('[') && !it.starts_with("spec."));
+        *cause = Problem { field, ..problem.clone() }.to_string();
+        if let [doing, _] = &parts[..]
+            && problem.message.split([' ', ',']).any(|word| doing.rsplit(' ').next() == Some(word))
+        {
+            parts.remove(0);
+        }
+    }
+    parts.join(": ")
 }
 
 /// Returns the next step, where the text of the error does not contain it already.
@@ -246,6 +266,18 @@ mod tests {
             assert_eq!(exit_code(&trouble.into()), expected);
         }
         assert_eq!(exit_code(&anyhow::anyhow!("broken")), 1);
+    }
+
+    #[test]
+    fn people_read_the_name_of_a_missing_object_once() {
+        let check = |code, doing: &'static str, field: &str, message: &str| {
+            let problem = Problem::new(code, "reason", message).at(field);
+            for_people(&anyhow::Error::from(Failure::Problem(problem)).context(doing))
+        };
+        assert_eq!(check(Code::NotFound, "show a", "container", "there is no container a"), "there is no container a");
+        assert_eq!(check(Code::NotFound, "move a", "node", "there is no node n"), "move a: there is no node n");
+        assert_eq!(check(Code::NotFound, "apply", "disks[1].storage", "none"), "apply: disks[1].storage: none");
+        assert_eq!(check(Code::InvalidArgument, "create a", "spec.name", "not a"), "create a: spec.name: not a");
     }
 
     #[test]

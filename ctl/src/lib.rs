@@ -164,6 +164,7 @@ pub fn main() -> ExitCode {
         Err(error) => return errors::unreadable(&error, std::env::args_os()),
     };
     let format = cli.global.output;
+    output::choose_layout(format);
     let before_threads = match &cli.command {
         Command::Dev(dev) => dev::before_threads(dev),
         _ => None,

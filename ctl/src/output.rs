@@ -2,7 +2,8 @@
 //! progress by `progress`.
 
 use std::fmt::Write as _;
-use std::io::Write;
+use std::io::{IsTerminal, Write};
+use std::sync::OnceLock;
 
 use clap::ValueEnum;
 use comfy_table::{Table, presets};
@@ -36,6 +37,35 @@ impl Format {
     }
 }
 
+/// The format of this run, if people read it on a terminal. Pipes keep the columns and headings that scripts rely on.
+static ON_TERMINAL: OnceLock<Format> = OnceLock::new();
+
+/// Chooses between the layouts for a terminal and for a pipe. Without this call it is that for a pipe.
+pub fn choose_layout(format: Format) {
+    if std::io::stdout().is_terminal() && !format.is_for_programs() {
+        ON_TERMINAL.get_or_init(|| format);
+    }
+}
+
+pub fn is_for_terminal() -> bool {
+    ON_TERMINAL.get().is_some()
+}
+
+/// Whether internals and clutter are left out: on a terminal, without `-o wide`.
+pub fn is_brief() -> bool {
+    ON_TERMINAL.get() == Some(&Format::Table)
+}
+
+/// Returns the heading of a column or the name of a fact, or `None` if it is left out. `takes|size` is `takes` in a pipe
+/// and `size` on a terminal; `epoch|` is left out where [`is_brief`].
+fn heading(given: &str) -> Option<&str> {
+    match given.split_once('|') {
+        None => Some(given),
+        Some((piped, "")) => (!is_brief()).then_some(piped),
+        Some((piped, better)) => Some(if is_for_terminal() { better } else { piped }),
+    }
+}
+
 /// Writes a result to standard output. Ends the program without an error when the reader has closed the pipe, as `head`
 /// does.
 pub fn emit(text: &str) {
@@ -54,12 +84,13 @@ pub fn emit(text: &str) {
     }
 }
 
-/// Returns a table whose columns are as wide as they need to be.
+/// Returns a table whose columns are as wide as they need to be. See [`heading`] for the headings.
 pub fn table(headings: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_header(headings.iter().map(|it| it.to_uppercase()));
+    table.load_style(presets::NOTHING).set_header(headings.iter().filter_map(|it| heading(it)).map(str::to_uppercase));
     for row in rows {
-        table.add_row(row);
+        let is_shown = |at: &usize| headings.get(*at).is_none_or(|it| heading(it).is_some());
+        table.add_row(row.into_iter().enumerate().filter(|(at, _)| is_shown(at)).map(|(_, cell)| cell));
     }
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
@@ -69,6 +100,7 @@ pub fn table(headings: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> 
 
 /// Returns one fact per line behind its name, without the facts that are empty.
 pub fn facts(facts: &[(&str, String)]) -> String {
+    let facts: Vec<_> = facts.iter().filter_map(|(name, fact)| Some((heading(name)?, fact))).collect();
     let width = facts.iter().map(|(name, _)| name.chars().count()).max().unwrap_or_default();
     let mut text = String::new();
     for (name, fact) in facts.iter().filter(|(_, fact)| !fact.is_empty()) {

@@ -310,7 +310,11 @@ fn mode(disk: &v1::Disk) -> String {
 }
 
 fn state(disk: &v1::Disk) -> String {
-    word(disk.state().as_str_name(), "DISK_STATE_")
+    match disk.state() {
+        // A container that is held is in trouble; a disk is not.
+        v1::DiskState::Held if crate::output::is_for_terminal() => "in use".to_owned(),
+        state => word(state.as_str_name(), "DISK_STATE_"),
+    }
 }
 
 fn shown(disk: &v1::Disk, usage: Option<v1::VolumeUsage>) -> String {

@@ -4,8 +4,11 @@ use anyhow::{Context, Result};
 use clap::Args;
 use proto::v1;
 
-use crate::output::{Format, dash, emit, escaped, json, line_of_json, table, utc, yaml};
+use crate::output::{Format, dash, emit, escaped, is_brief, is_for_terminal, json, line_of_json, table, utc, yaml};
 use crate::session::Session;
+
+/// Number of events that a terminal gets unless a range is given: about one screen, of up to 100,000 that are kept.
+const ON_TERMINAL: u32 = 50;
 
 #[derive(Args)]
 #[command(after_help = "Example: quoratectl events --container web --since 2h")]
@@ -13,7 +16,7 @@ pub struct Events {
     /// Wait for new events and print them, without gaps even if members fail
     #[arg(short, long)]
     follow: bool,
-    /// First revision to print [default: the oldest that is kept; with --follow, the next one]
+    /// First revision to print [default: the oldest that is kept; on a terminal, the last 50 events; with --follow, the next one]
     #[arg(long, value_name = "REVISION")]
     from: Option<u64>,
     /// Only events of this recent period, for example 2h, or from this time in UTC, for example '2026-11-22 03:00'
@@ -38,16 +41,19 @@ pub struct Events {
 
 pub async fn run(session: &Session, asked: Events) -> Result<()> {
     let filter = v1::EventFilter { node: asked.node, container: asked.container, kinds: asked.kind };
+    let is_cut = is_for_terminal() && !asked.follow && (asked.from, asked.since, asked.last) == (None, None, None);
+    // One more tells whether there are older ones.
+    let last = if is_cut { Some(ON_TERMINAL + 1) } else { asked.last };
     let request = v1::ListEventsRequest {
         from_revision: asked.from.unwrap_or(0),
         since_ms: asked.since.unwrap_or(0),
-        last: asked.last.unwrap_or(0),
+        last: last.unwrap_or(0),
         filter: Some(filter.clone()),
         stale: asked.stale,
         ..Default::default()
     };
     let list = async || {
-        if asked.last.is_some() {
+        if last.is_some() {
             session.client.ask(request.clone()).await
         } else {
             session.client.ask_all(request.clone()).await
@@ -61,7 +67,9 @@ pub async fn run(session: &Session, asked: Events) -> Result<()> {
     } else if asked.follow {
         return follow(session, asked.from, filter).await;
     }
-    let reply = list().await?;
+    let mut reply = list().await?;
+    let older = if is_cut { reply.events.len().saturating_sub(ON_TERMINAL as usize) } else { 0 };
+    reply.events.drain(..older);
     session.print("ListEventsReply", &reply, || {
         let rows = reply.events.iter().map(|event| {
             let mut row = vec![utc(event.time_unix_ms), event.revision.to_string(), event.kind.clone()];
@@ -72,10 +80,13 @@ pub async fn run(session: &Session, asked: Events) -> Result<()> {
             row
         });
         match session.is_wide() {
-            true => table(&["time (utc)", "revision", "kind", "node", "container", "what"], rows),
-            false => table(&["time (utc)", "revision", "kind", "what"], rows),
+            true => table(&["time (utc)", "revision", "kind", "node", "container", "what|event"], rows),
+            false => table(&["time (utc)", "revision|", "kind", "what|event"], rows),
         }
     });
+    if older > 0 {
+        eprintln!("note: these are the last {ON_TERMINAL}; `-n 200` or `--since 1d` shows more, and `--from 0` all");
+    }
     Ok(())
 }
 
@@ -119,7 +130,8 @@ fn what(event: &v1::Event) -> String {
 }
 
 fn line(event: &v1::Event, about: &str) -> String {
-    format!("{}  {:>6}  {:<24}  {about}{}", utc(event.time_unix_ms), event.revision, event.kind, what(event))
+    let revision = if is_brief() { String::new() } else { format!("{:>6}  ", event.revision) };
+    format!("{}  {revision}{:<24}  {about}{}", utc(event.time_unix_ms), event.kind, what(event))
 }
 
 #[cfg(test)]

@@ -6,8 +6,9 @@ use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use proto::v1::{self, OperationState};
 
+use super::runs;
 use crate::errors::CliError;
-use crate::output::{dash, facts, moment, table, word};
+use crate::output::{dash, facts, is_brief, moment, table, word};
 use crate::progress::Progress;
 use crate::session::{Session, UNLIMITED};
 
@@ -43,12 +44,13 @@ pub struct Target {
 pub async fn run(session: &Session, command: Operation) -> Result<()> {
     match command {
         Operation::List { all, container } => {
-            let reply = session
+            let mut reply = session
                 .client
                 .ask(v1::ListOperationsRequest { all, container })
                 .await
                 .context("list the operations")?;
-            session.print("ListOperationsReply", &reply, || listed(&reply));
+            let left_out = if all && is_brief() { leave_out_manifests(session, &mut reply).await } else { 0 };
+            session.print("ListOperationsReply", &reply, || listed(&reply) + &runs::manifests_left_out(left_out));
         }
         Operation::Show(Target { operation }) => {
             let found = get(session, &operation, 0).await?;
@@ -65,6 +67,14 @@ pub async fn run(session: &Session, command: Operation) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Removes the successful backups of the manifest, which follow every change of a definition. Returns their number.
+async fn leave_out_manifests(session: &Session, reply: &mut v1::ListOperationsReply) -> usize {
+    let runs = session.client.ask_all(v1::ListRunsRequest::default()).await.map(|it| it.runs).unwrap_or_default();
+    let is_manifest = |run: &&v1::Run| run.made.as_ref().is_some_and(|made| made.kind() == v1::BackupKind::Cluster);
+    let ids: Vec<String> = runs.iter().filter(is_manifest).map(|run| format!("run-{}", run.number)).collect();
+    reply.operations.extract_if(.., |it| it.state() == OperationState::Done && ids.contains(&it.id)).count()
 }
 
 async fn get(session: &Session, id: &str, wait_ms: u64) -> Result<v1::Operation> {
@@ -99,7 +109,7 @@ fn listed(reply: &v1::ListOperationsReply) -> String {
     let row = |it: &v1::Operation| {
         [&it.id, &it.work, &state(it), &moment(it.begun_unix_ms), &it.actor, &it.text].map(|it| dash(it)).to_vec()
     };
-    let table = table(&["id", "work", "state", "begun (utc)", "by", "what"], reply.operations.iter().map(row));
+    let table = table(&["id", "work", "state", "begun (utc)", "by", "what|note"], reply.operations.iter().map(row));
     match (reply.under_way as usize).saturating_sub(reply.operations.len()) {
         0 if reply.operations.is_empty() => "nothing is under way".to_owned(),
         0 => table,
@@ -112,7 +122,7 @@ fn shown(it: &v1::Operation) -> String {
         ("id", it.id.clone()),
         ("work", it.work.clone()),
         ("state", state(it)),
-        ("what", it.text.clone()),
+        ("what|note", it.text.clone()),
         ("container", it.container.clone()),
         ("node", it.node.clone()),
         ("by", it.actor.clone()),

@@ -98,6 +98,14 @@ pub fn pause_of(run: &v1::Run) -> String {
     }
 }
 
+/// Returns the line below a list that lacks this number of backups of the manifest.
+pub fn manifests_left_out(number: usize) -> String {
+    match number {
+        0 => String::new(),
+        _ => format!("\nand {} of the manifest, which -o wide lists", count(number as u32, "more backup")),
+    }
+}
+
 fn result(run: &v1::Run) -> String {
     if run.text.is_empty() { format!("{} is done", run.work) } else { format!("{} is done: {}", run.work, run.text) }
 }

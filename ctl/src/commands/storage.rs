@@ -9,7 +9,7 @@ use proto::v1::storage::Kind;
 use super::copies::{self, name_of};
 use super::encryption::{self, Encryption};
 use crate::args;
-use crate::commands::storage_facts::{place, seen};
+use crate::commands::storage_facts::{free, place, seen};
 use crate::output::{count, dash, facts, memory, moment, table, time, utc};
 use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus};
 
@@ -281,7 +281,14 @@ pub async fn run(session: &Session, command: Storage) -> Result<()> {
         Storage::List { stale } => {
             let request = v1::ListStoragesRequest { page: None, stale, ..Default::default() };
             let reply = session.client.ask_all(request).await.context("list the storages")?;
-            session.print("ListStoragesReply", &reply, || listed(&reply.storages));
+            let mut storages = reply.storages.clone();
+            // A list lacks what the nodes have measured.
+            for storage in storages.iter_mut().filter(|_| !session.format.is_for_programs()) {
+                let request = v1::GetStorageRequest { storage: storage.name.clone(), stale, ..Default::default() };
+                let found = session.client.ask(request).await.ok().and_then(|it| it.storage);
+                storage.findings = found.unwrap_or_default().findings;
+            }
+            session.print("ListStoragesReply", &reply, || listed(&storages));
             Ok(())
         }
         Storage::Remove { name } => {
@@ -355,8 +362,10 @@ fn discarded(leftovers: &[v1::Leftover], storage: &str) -> String {
             (false, false) => containers += 1,
         }
     }
-    if containers > 0 || lines.is_empty() {
-        lines.push(format!("what {} left on {storage} is deleted", count(containers, "container")));
+    if containers > 0 {
+        lines.push(format!("the files of {} on {storage} are deleted", count(containers, "container")));
+    } else if lines.is_empty() {
+        lines.push(format!("nothing on {storage} was deleted"));
     }
     lines.join("\n")
 }
@@ -368,7 +377,7 @@ fn left(leftovers: &[v1::Leftover], more: bool) -> String {
         let (name, at, by) = (dash(&it.name), dash(&moment(it.deleted_unix_ms)), dash(&it.deleted_by));
         vec![it.container.clone(), size, changed, name, at, by, if it.can_undelete { "yes" } else { "no" }.to_owned()]
     });
-    let table = table(&["container", "takes", "last changed", "name", "deleted (utc)", "by", "undelete"], rows);
+    let table = table(&["container", "takes|size", "last changed", "name", "deleted (utc)", "by", "undelete"], rows);
     if more { format!("{table}\nand more; discard these to see them") } else { table }
 }
 
@@ -441,9 +450,9 @@ fn listed(storages: &[v1::Storage]) -> String {
             (usable, lost) => format!("{usable} usable, {lost} lost"),
         };
         let (containers, since) = (storage.containers.to_string(), storage.registered_revision.to_string());
-        vec![storage.name.clone(), kind.to_owned(), place.to_owned(), health, containers, since]
+        vec![storage.name.clone(), kind.to_owned(), place.to_owned(), health, containers, since, free(storage)]
     });
-    table(&["name", "kind", "place", "nodes", "containers", "since revision"], rows)
+    table(&["name", "kind", "place", "nodes", "containers", "since revision|", "free"], rows)
 }
 
 fn shown(storage: &v1::Storage) -> String {
@@ -503,7 +512,7 @@ fn shown(storage: &v1::Storage) -> String {
         ("name", storage.name.clone()),
         ("kind", kind.to_owned()),
         ("place", place.to_owned()),
-        ("areas", size),
+        ("areas|volume size", size),
         ("settings", settings),
         ("network", network),
         ("overcommit", if given.allow_overcommit == Some(false) { "refused".to_owned() } else { String::new() }),
@@ -515,7 +524,7 @@ fn shown(storage: &v1::Storage) -> String {
         ("volumes", lun.volumes.iter().map(volume_on_lun).collect::<Vec<_>>().join("\n")),
         ("copies", storage.mirrors.iter().map(mirror).collect::<Vec<_>>().join("\n")),
         ("verified", storage.mirrors.iter().map(copies::verified).collect::<Vec<_>>().join("\n")),
-        ("since revision", storage.registered_revision.to_string()),
+        ("since revision|", storage.registered_revision.to_string()),
     ])
 }
 
@@ -567,12 +576,20 @@ mod tests {
         assert_eq!(
             lines,
             [
-                "NAME   KIND   PLACE       NODES             CONTAINERS  SINCE REVISION",
-                "disks  local  /srv/disks  1 usable, 1 lost  3           7",
+                "NAME   KIND   PLACE       NODES             CONTAINERS  SINCE REVISION  FREE",
+                "disks  local  /srv/disks  1 usable, 1 lost  3           7               -",
             ]
         );
         let new = v1::Storage { nodes_usable: 0, nodes_lost: 0, ..storage() };
         assert!(listed(&[new]).contains("not reported yet"));
+    }
+
+    #[test]
+    fn free_space_is_the_least_that_a_node_sees_or_a_range_over_their_own_disks() {
+        let found = |gib: u64| v1::StorageFinding { bytes_total: 9 << 30, bytes_free: gib << 30, ..Default::default() };
+        let local = v1::Storage { findings: vec![found(5), v1::StorageFinding::default(), found(2)], ..storage() };
+        assert_eq!(free(&local), "2 GiB to 5 GiB per node");
+        assert_eq!(free(&v1::Storage { kind: Some(Kind::Loop(Default::default())), ..local }), "2 GiB of 9 GiB");
     }
 
     #[test]

@@ -29,6 +29,24 @@ pub(super) fn the_only(storages: &[v1::Storage]) -> Result<&str, CliError> {
     }
 }
 
+/// Whether volumes on this storage grow while their containers run; `false` if it cannot be read.
+pub async fn grows_at_once(session: &Session, storage: &str) -> bool {
+    let reply = session.client.ask(v1::GetStorageRequest { storage: storage.to_owned(), ..Default::default() }).await;
+    matches!(reply.ok().and_then(|it| it.storage?.kind), Some(Kind::Mirror(_) | Kind::Rbd(_) | Kind::San(_)))
+}
+
+/// Returns the free space of a storage: the least that a node reports, and the most if each node has its own disk.
+pub fn free(storage: &v1::Storage) -> String {
+    let measured = storage.findings.iter().filter(|found| found.bytes_total > 0);
+    let Some(least) = measured.clone().min_by_key(|found| found.bytes_free) else { return "-".to_owned() };
+    let most = measured.map(|found| found.bytes_free).max().unwrap_or_default();
+    match (&storage.kind, memory(least.bytes_free), memory(most)) {
+        (Some(Kind::Local(_) | Kind::Mirror(_)), least, most) if least == most => format!("{least} per node"),
+        (Some(Kind::Local(_) | Kind::Mirror(_)), least, most) => format!("{least} to {most} per node"),
+        (_, free, _) => format!("{free} of {}", memory(least.bytes_total)),
+    }
+}
+
 /// Describes in a line what a node reports about a storage.
 pub fn seen(found: &v1::StorageFinding) -> String {
     if found.fault == cluster::StorageFinding::POOL_FULL {

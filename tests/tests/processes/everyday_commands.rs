@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use tests::processes::{Cluster, Ended, number, program, registry};
+use tests::processes::{Cluster, Ended, not_run, number, program, registry};
 
 struct Fixture(Cluster);
 
@@ -213,6 +213,50 @@ fn what_people_type_works() {
     fixture.says("container snapshot list a", 0, &["list has snapshot a", "quoratectl snapshot list"]);
     fixture.says("snapshot list a", 0, &["first"]);
     fixture.says("container delete a list --wait", 0, &["a is deleted\nlist is deleted"]);
+}
+
+#[test]
+fn a_pipe_keeps_the_released_columns_and_a_terminal_gets_those_for_people() {
+    if Command::new("script").arg("--version").output().is_err() {
+        return not_run("tables on a terminal", "there is no script (util-linux)");
+    }
+    let fixture = Fixture::new("terminal");
+    fixture.says("container create web --memory 1MiB -- /bin/true", 0, &[]);
+    let on_terminal = |line: &str| {
+        let line = format!("{} --server {} {line}", program("quoratectl").display(), fixture.0.members[0].api);
+        // A dumb terminal gets no spinner.
+        let ended = Command::new("script").args(["-q", "-c", &line, "/dev/null"]).env("TERM", "dumb").output();
+        String::from_utf8_lossy(&ended.expect("script runs").stdout).into_owned()
+    };
+    let has_headings =
+        |text: &str, headings: &str| text.lines().any(|it| it.split_whitespace().eq(headings.split(' ')));
+    for (line, piped, shown) in [
+        ("list", "NAME STATE NODE EPOCH RESTARTS ID ADDRESS WHAT", "NAME STATE NODE RESTARTS ID ADDRESS NOTE"),
+        (
+            "storage list",
+            "NAME KIND PLACE NODES CONTAINERS SINCE REVISION FREE",
+            "NAME KIND PLACE NODES CONTAINERS FREE",
+        ),
+        ("template list", "NAME KIND VERSION PATH SIZE DIGEST MISSING ON", "NAME KIND VERSION SIZE MISSING ON"),
+        ("cluster status", "MEMBER ID ROLE REACHABLE HOLDS UP TO API PEER", "MEMBER ID ROLE REACHABLE API PEER"),
+        ("snapshot list web", "SNAPSHOT TAKEN TAKES", "SNAPSHOT TAKEN (UTC) SIZE"),
+        ("events", "TIME (UTC) REVISION KIND WHAT", "TIME (UTC) KIND EVENT"),
+    ] {
+        let (pipe, terminal) = (fixture.ctl(line).out, on_terminal(line));
+        assert!(has_headings(&pipe, piped) && has_headings(&terminal, shown), "{line}:\n{pipe}\n{terminal}");
+    }
+    assert!(on_terminal("list -o wide").contains("EPOCH"));
+    fixture.says("container show web", 0, &["since revision", "its last epoch"]);
+    let shown = on_terminal("container show web");
+    assert!(!shown.contains("revision") && !shown.contains("epoch"), "{shown}");
+    assert!(shown.lines().any(|it| it.starts_with("created") && it.ends_with(" UTC")), "{shown}");
+
+    for turn in 0..60 {
+        fixture.says(&format!("container annotate web turn={turn}"), 0, &[]);
+    }
+    let events = on_terminal("events");
+    assert!(events.lines().count() == 52 && events.contains("--from 0"), "{events}");
+    assert!(on_terminal("events --from 0").lines().count() > 60 && fixture.ctl("events").out.lines().count() > 60);
 }
 
 #[test]

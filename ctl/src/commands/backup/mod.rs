@@ -10,6 +10,7 @@ mod restore;
 mod settings;
 mod targets;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
@@ -20,7 +21,7 @@ use proto::v1;
 use super::runs;
 use crate::commands::spec::backups::words;
 use crate::errors::CliError;
-use crate::output::{dash, facts, memory, table, time, utc, word};
+use crate::output::{dash, facts, is_brief, memory, table, time, utc, word};
 use crate::session::{Session, Wait};
 use crate::{args, manifest};
 
@@ -316,8 +317,18 @@ async fn print_list(session: &Session, name: &str, reply: &v1::ListBackupsReply)
         eprintln!("note: there is no container or disk {name}, and none was saved under that name");
     }
     let more = if reply.more { "\nand older ones; name a container to see them" } else { "" };
-    session.print("ListBackupsReply", reply, || listed(&reply.backups, session.is_wide()) + more);
+    let backups = if is_brief() { without_old_manifests(&reply.backups) } else { reply.backups.clone() };
+    let left_out = runs::manifests_left_out(reply.backups.len() - backups.len());
+    session.print("ListBackupsReply", reply, || listed(&backups, session.is_wide()) + &left_out + more);
     Ok(())
+}
+
+/// A backup of the manifest follows every change of a definition. Keeps the newest of each cluster, and pinned ones.
+fn without_old_manifests(newest_first: &[v1::Backup]) -> Vec<v1::Backup> {
+    let mut clusters = BTreeSet::new();
+    let is_kept =
+        |it: &&v1::Backup| it.kind() != v1::BackupKind::Cluster || clusters.insert(it.cluster_id.clone()) || it.pinned;
+    newest_first.iter().filter(is_kept).cloned().collect()
 }
 
 async fn exists(session: &Session, name: &str) -> bool {
@@ -397,7 +408,7 @@ fn listed(backups: &[v1::Backup], is_wide: bool) -> String {
         row.extend(is_wide.then(|| it.cluster_id.clone()));
         row
     };
-    let headings = ["id", "taken", "kind", "name", "size", "added", "notes", "cluster"];
+    let headings = ["id", "taken|taken (utc)", "kind", "name", "size", "added", "notes", "cluster"];
     table(&headings[..headings.len() - usize::from(!is_wide)], backups.iter().map(row))
 }
 
@@ -460,4 +471,24 @@ fn state(coverage: &v1::BackupCoverage) -> String {
         (note, _) => Some(format!("verified, but {note}")),
     });
     remarks.join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_newest_and_the_pinned_manifests_of_each_cluster_are_kept() {
+        use v1::BackupKind::{Cluster, Container};
+        let all = [(Cluster, "a"), (Container, "a"), (Cluster, "a"), (Cluster, "b"), (Container, "a"), (Cluster, "a")];
+        let backup = |(at, (kind, cluster)): (usize, (v1::BackupKind, &str))| v1::Backup {
+            id: at.to_string(),
+            kind: kind.into(),
+            cluster_id: cluster.to_owned(),
+            pinned: at == 5,
+            ..Default::default()
+        };
+        let kept = without_old_manifests(&Vec::from_iter(all.into_iter().enumerate().map(backup)));
+        assert_eq!(Vec::from_iter(kept.iter().map(|it| it.id.as_str())), ["0", "1", "3", "4", "5"]);
+    }
 }

@@ -304,7 +304,7 @@ fn members(status: &v1::StatusReply) -> String {
             address.peer,
         ]
     });
-    table(&["member", "id", "role", "reachable", "holds up to", "api", "peer"], rows)
+    table(&["member", "id", "role", "reachable", "holds up to|", "api", "peer"], rows)
 }
 
 fn quorum(quorum: &v1::QuorumReply) -> String {

@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{Context, Result};
 use proto::v1;
 
 use super::snapshots;
 use crate::commands::health;
+use crate::commands::storage_facts::grows_at_once;
 use crate::manifest;
-use crate::output::{command_line, cores, dash, facts, memory, table, time, word};
+use crate::output::{self, command_line, cores, dash, facts, is_brief, memory, moment, table, time, word};
+use crate::session::Session;
 
 pub(super) fn runs(name: &str, container: &v1::Container, wide: bool) -> String {
     let node = node_of(container).unwrap_or("-");
@@ -69,15 +72,48 @@ pub(super) fn listed(containers: &[v1::Container], wide: bool) -> String {
         row.push(dash(&what.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join("; ")));
         row
     });
-    let mut headings = vec!["name", "state", "node", "epoch", "restarts", "id", "address"];
+    let mut headings = vec!["name", "state", "node", "epoch|", "restarts", "id", "address"];
     if wide {
         headings.extend(["desired", "class", "priority", "cpu", "memory", "template", "storage", "home"]);
     }
-    headings.push("what");
+    headings.push("what|note");
     table(&headings, rows)
 }
 
-pub(super) fn shown(container: &v1::Container, volume: Option<v1::VolumeUsage>) -> String {
+/// Returns the time of a revision; `None` if its events are no longer kept.
+async fn time_of(session: &Session, revision: u64) -> Option<String> {
+    let page = Some(v1::PageRequest { size: 1, token: String::new() });
+    let request = v1::ListEventsRequest { page, from_revision: revision, stale: true, ..Default::default() };
+    let event = session.client.ask(request).await.ok()?.events.into_iter().find(|it| it.revision == revision)?;
+    Some(format!("{} UTC", moment(event.time_unix_ms)))
+}
+
+pub(super) async fn show(session: &Session, name: String, stale: bool) -> Result<()> {
+    let request = v1::GetContainerRequest { container: name.clone(), stale, ..Default::default() };
+    let reply = session.client.ask(request).await.with_context(|| format!("show {name}"))?;
+    let mut container = reply.container.clone().unwrap_or_default();
+    let volume = if session.format.is_for_programs() { None } else { super::usage::volume(session, &name).await };
+    if !session.format.is_for_programs() {
+        count_growth_as_done(session, &mut container).await;
+    }
+    // The note about the age of this answer must not be replaced by that of a later one.
+    let note = session.client.take_stale_note();
+    let (since, created) = (container.since_revision, container.created_revision);
+    let (since, created) = match is_brief() {
+        true => (time_of(session, since).await, time_of(session, created).await),
+        false => (None, Some(format!("revision {created}"))),
+    };
+    output::print(session.format, "GetContainerReply", &reply, || shown(&container, volume, since, created));
+    note.iter().for_each(|note| eprintln!("{note}"));
+    Ok(())
+}
+
+fn shown(
+    container: &v1::Container,
+    volume: Option<v1::VolumeUsage>,
+    since: Option<String>,
+    created: Option<String>,
+) -> String {
     let spec = container.spec.clone().unwrap_or_default();
     let asks = spec.resources.unwrap_or_default();
     let restart = spec.restart.unwrap_or_default();
@@ -87,16 +123,19 @@ pub(super) fn shown(container: &v1::Container, volume: Option<v1::VolumeUsage>) 
     let restarts = v1::Budget { max: restart.max, period_ms: restart.period_ms };
     let restarts = allowed.restarts.unwrap_or(restarts);
     let failovers = allowed.failovers.unwrap_or(v1::Budget { max: named.max, period_ms: named.period_ms });
+    let internal = |text: String| if is_brief() { String::new() } else { text };
     let place = container.assignment.as_ref().map(|held| {
         let loss = word(held.on_quorum_loss().as_str_name(), "ON_QUORUM_LOSS_");
-        format!("{}, epoch {}, since revision {}; on quorum loss: {loss}", held.node, held.epoch, held.revision)
+        let epoch = internal(format!(", epoch {}, since revision {}", held.epoch, held.revision));
+        format!("{}{epoch}; on quorum loss: {loss}", held.node)
     });
     let tiers: Vec<String> = spec.preferred_owners.iter().map(|tier| tier.nodes.join(", ")).collect();
     facts(&[
         ("name", format!("{} ({})", spec.name, container.id)),
-        ("state", format!("{} since revision {}", state(container), container.since_revision)),
+        ("state", state(container) + &internal(format!(" since revision {}", container.since_revision))),
+        ("since", since.unwrap_or_default()),
         ("desired", word(container.desired().as_str_name(), "DESIRED_STATE_")),
-        ("place", place.unwrap_or_else(|| format!("none; its last epoch was {}", container.epoch))),
+        ("place", place.unwrap_or_else(|| internal(format!("none; its last epoch was {}", container.epoch)))),
         ("home", container.home.clone()),
         ("copies", crate::commands::copies::listed(container.mirror.as_ref())),
         ("last end", container.last_end.clone()),
@@ -171,7 +210,7 @@ pub(super) fn shown(container: &v1::Container, volume: Option<v1::VolumeUsage>) 
         ("environment", lines(&spec.environment)),
         ("annotations", lines(&spec.annotations)),
         ("changes at next start", awaited(container)),
-        ("created", format!("revision {}", container.created_revision)),
+        ("created", created.unwrap_or_default()),
     ])
 }
 
@@ -185,8 +224,7 @@ fn address(of: &v1::ContainerAddress) -> String {
         line += &format!(" on {}", of.interface);
     }
     if !of.lease_server.is_empty() {
-        line +=
-            &format!(", leased from {} until {}", of.lease_server, crate::output::moment(of.lease_ends_unix_ms as i64));
+        line += &format!(", leased from {} until {}", of.lease_server, moment(of.lease_ends_unix_ms as i64));
     }
     line
 }
@@ -204,6 +242,16 @@ fn failover(allowed: &v1::Budget, container: &v1::Container) -> String {
     let max = allowed.max.map_or("once per other node, at most 3,".to_owned(), |max| format!("at most {max}"));
     let now = container.upkeep.as_ref().map_or(0, |upkeep| upkeep.failovers);
     format!("{max} in {}; {now} so far", time(allowed.period_ms.unwrap_or_default()))
+}
+
+/// Takes a new size out of the changes that wait for the next start, if the volume grows while the container runs.
+pub(super) async fn count_growth_as_done(session: &Session, container: &mut v1::Container) {
+    if let (Some(runs_as), Some(spec)) = (&mut container.runs_as, &container.spec)
+        && runs_as.disk_bytes != spec.disk_bytes
+        && grows_at_once(session, &spec.storage).await
+    {
+        runs_as.disk_bytes = spec.disk_bytes;
+    }
 }
 
 /// Returns the changes that take effect at the next start.
@@ -311,7 +359,7 @@ mod tests {
 
     #[test]
     fn a_container_is_shown_whole() {
-        let text = shown(&example(), None);
+        let text = shown(&example(), None, None, None);
         for part in [
             "web (c12)",
             "running on node-2",
@@ -324,6 +372,24 @@ mod tests {
         }
         let at = |part: &str| text.find(part);
         assert!(at("A=1") < at("B=2"), "the environment is sorted");
+    }
+
+    #[tokio::test]
+    async fn new_size_waits_for_the_next_start_only_where_the_volume_cannot_grow_in_use() {
+        use clap::Parser as _;
+        use prost::Message as _;
+        use v1::storage::Kind;
+        for (kind, waits) in [(Kind::Loop(Default::default()), true), (Kind::Mirror(Default::default()), false)] {
+            let storage = Some(v1::Storage { kind: Some(kind), ..Default::default() });
+            let reply = v1::GetStorageReply { storage, ..Default::default() }.encode_to_vec();
+            let member = crate::mock::member(move |_, _| (vec![reply.clone()], Ok(()))).await;
+            let cli = crate::Cli::try_parse_from(["quoratectl", "--server", &member, "status"]).expect("parsed");
+            let runs_as = example().spec.map(|spec| v1::ContainerSpec { disk_bytes: 1 << 30, ..spec });
+            let spec = example().spec.map(|spec| v1::ContainerSpec { disk_bytes: 2 << 30, ..spec });
+            let mut container = v1::Container { runs_as, spec, ..example() };
+            count_growth_as_done(&Session::new(cli.global).expect("a session"), &mut container).await;
+            assert_eq!(awaited(&container).contains("2GiB"), waits, "{}", awaited(&container));
+        }
     }
 
     #[test]

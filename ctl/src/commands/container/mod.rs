@@ -39,7 +39,7 @@ use crate::errors::CliError;
 use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus, returns_at_once};
 use before::Before;
 use boot::booted;
-use display::{listed, node_of, runs, shown, state, why};
+use display::{listed, node_of, runs, state, why};
 use several::Targets;
 
 #[derive(Subcommand)]
@@ -309,13 +309,7 @@ pub async fn run(session: &Session, command: Container) -> Result<()> {
         Container::Run { spec, wait } => create(session, *spec, v1::DesiredState::Running, wait.or(true)).await,
         Container::BatchCreate { file } => batch::create(session, &file).await,
         Container::List(asked) => list(session, asked).await,
-        Container::Show { container, stale } => {
-            let request = v1::GetContainerRequest { container: container.clone(), stale, ..Default::default() };
-            let reply = session.client.ask(request).await.with_context(|| format!("show {container}"))?;
-            let volume = if session.format.is_for_programs() { None } else { usage::volume(session, &container).await };
-            session.print("GetContainerReply", &reply, || shown(&reply.container.clone().unwrap_or_default(), volume));
-            Ok(())
-        }
+        Container::Show { container, stale } => display::show(session, container, stale).await,
         Container::Start(targets) => targets.each(session, async |it| start(session, it).await).await,
         Container::Stop { targets, force } => targets.each(session, async |it| stop(session, it, force).await).await,
         Container::Restart(targets) => targets.each(session, async |it| restart(session, it).await).await,

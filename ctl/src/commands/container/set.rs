@@ -12,6 +12,7 @@ use super::{display, get, running, usage};
 use crate::args;
 use crate::commands::network::name_by_address;
 use crate::commands::spec::Options;
+use crate::commands::storage_facts::grows_at_once;
 use crate::commands::template;
 use crate::errors::CliError;
 use crate::output::memory;
@@ -139,7 +140,9 @@ pub async fn run(session: &Session, asked: Set) -> Result<()> {
         running(session, &container, &container, (reply.revision, after.epoch + u64::from(after.runs_as.is_some())))
             .await?;
     }
-    let awaited = if now { String::new() } else { display::awaited(&get(session, &container).await?) };
+    let mut after = if now { v1::Container::default() } else { get(session, &container).await? };
+    display::count_growth_as_done(session, &mut after).await;
+    let awaited = display::awaited(&after);
     session.print("Change", &change, || {
         let is = if change.changed == Some(false) { "already has these settings" } else { "is changed" };
         let later: String = awaited.lines().map(|line| format!("\nat its next start: {line}")).collect();
@@ -184,7 +187,7 @@ async fn size_in_force(session: &Session, container: &v1::Container) -> Result<u
 }
 
 async fn show_plan(session: &Session, spec: v1::ContainerSpec, restart: bool) -> Result<()> {
-    let doing = format!("plan to change {}", spec.name);
+    let (doing, storage) = (format!("plan to change {}", spec.name), spec.storage.clone());
     let manifest = Some(v1::Manifest { containers: vec![spec], ..Default::default() });
     let reply =
         session.client.ask(v1::PlanManifestRequest { manifest, restart, ..Default::default() }).await.context(doing)?;
@@ -192,8 +195,11 @@ async fn show_plan(session: &Session, spec: v1::ContainerSpec, restart: bool) ->
     if let Some(problem) = change.problem {
         bail!(CliError::refused(problem.message, problem.hint));
     }
+    let is_size = |it: &v1::FieldChange| it.field == "disk_bytes";
+    let grows = change.fields.iter().any(is_size) && grows_at_once(session, &storage).await;
     let line = |it: &v1::FieldChange| {
-        let when = match it.awaits_start && !it.field.starts_with("resources") {
+        let is_immediate = it.field.starts_with("resources") || (grows && is_size(it));
+        let when = match it.awaits_start && !is_immediate {
             true if restart => "by a restart",
             true => "at its next start",
             false => "at once",

@@ -414,7 +414,7 @@ pub(super) fn listed(snapshots: &[v1::Snapshot]) -> String {
         size + &remark.map(|remark| format!(" ({remark})")).unwrap_or_default()
     };
     let rows = snapshots.iter().map(|it| vec![it.name.clone(), utc(it.taken_unix_ms), takes(it)]);
-    table(&["snapshot", "taken", "takes"], rows)
+    table(&["snapshot", "taken|taken (utc)", "takes|size"], rows)
 }
 
 #[cfg(test)]

@@ -108,8 +108,20 @@ fn used(before: &v1::UsageReply, now: &v1::UsageReply, apart: Duration, sort: Op
         ];
         ([cpu as u64, it.held_bytes(), network, disk, it.files_bytes()], cells)
     });
-    let headings =
-        ["name", "node", "cores", "memory", "of", "processes", "network", "disk", "volume", "of", "full", "inodes"];
+    let headings = [
+        "name",
+        "node",
+        "cores",
+        "memory",
+        "of|limit",
+        "processes",
+        "network",
+        "disk|disk i/o",
+        "volume",
+        "of|size",
+        "full",
+        "inodes",
+    ];
     let mut text = sorted(&headings, rows.collect(), sort);
     if !now.silent.is_empty() {
         text.push_str(&format!("\nno answer from {}", now.silent.join(", ")));
@@ -134,7 +146,7 @@ fn past(reply: &v1::HistoryReply, is_course: bool, sort: Option<Figure>) -> Stri
             ([it.cpu_millis, it.memory_bytes, it.network_bytes, it.disk_bytes, it.volume_bytes], cells)
         });
     let first = if is_course { "until (utc)" } else { "name" };
-    sorted(&[first, "cores", "peak", "memory", "peak", "network", "disk", "volume"], rows.collect(), sort)
+    sorted(&[first, "cores", "peak", "memory", "peak", "network", "disk|disk i/o", "volume"], rows.collect(), sort)
 }
 
 fn sorted(headings: &[&str], mut rows: Vec<Row>, sort: Option<Figure>) -> String {

@@ -346,7 +346,7 @@ fn shown_with(network: &v1::Network, leases: &v1::GetNetworkReply) -> String {
         ("addresses", format!("{} used by containers", network.addresses)),
         ("heartbeats", heartbeats(network)),
         ("nodes", if nodes.is_empty() { "none has reported yet".to_owned() } else { nodes.join("\n") }),
-        ("since revision", network.registered_revision.to_string()),
+        ("since revision|", network.registered_revision.to_string()),
     ])
 }
 

@@ -409,7 +409,7 @@ fn shown(templates: &[v1::Template], wide: bool) -> String {
         }
         row
     });
-    let mut headings = vec!["name", "kind", "version", "path", "size", "digest", "missing on"];
+    let mut headings = vec!["name", "kind", "version", "path|", "size", "digest|", "missing on"];
     if wide {
         headings.push("since revision");
     }

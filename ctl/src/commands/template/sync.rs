@@ -97,7 +97,7 @@ fn shown(nodes: &[v1::SyncedTemplate]) -> String {
         let problem = it.problem.as_ref().map_or("", |problem| problem.message.as_str());
         vec![it.template.clone(), it.node.clone(), became, dash(problem)]
     });
-    table(&["template", "node", "what", "problem"], rows)
+    table(&["template", "node", "what|result", "problem"], rows)
 }
 
 fn whole(nodes: &[v1::SyncedTemplate]) -> Result<()> {
