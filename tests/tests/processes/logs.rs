@@ -43,7 +43,7 @@ fn logs_tell_a_failover_once() {
     cluster.members[follower].kill();
     cluster.members[follower].start(&[]);
     cluster.members[follower].order("POST", "/v1/containers/ledger:stop", json!({}));
-    until_so("it tells of the stop", || cluster.members[follower].log().contains("ledger closed on"));
+    until_so("it tells of the stop", || cluster.members[follower].log().contains("ledger stopped on"));
     assert_eq!(cluster.members[follower].log().matches(&fenced).count(), 1);
     assert!(tells(
         &cluster.machines[1 - first].log(),

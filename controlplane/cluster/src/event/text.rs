@@ -3,9 +3,13 @@
 use std::fmt;
 
 use super::Event;
-use crate::model::container::OnQuorumLoss;
+use crate::model::container::{End, OnQuorumLoss};
+use crate::model::decision::Trigger;
+use crate::model::fence::Proof;
 use crate::model::ids::{Incarnation, MemberId, Name};
+use crate::model::job::Job;
 use crate::model::names::{Ids, Names, Tell};
+use crate::model::resources::rounded_size;
 
 /// Returns what an operator must do to end the wait.
 pub fn confirm_down(node: &Name) -> String {
@@ -14,6 +18,20 @@ pub fn confirm_down(node: &Name) -> String {
 
 fn list(ids: &[MemberId], names: &impl Names) -> String {
     ids.iter().map(|id| names.member_name(*id)).collect::<Vec<_>>().join(" ")
+}
+
+fn closed(container: &str, node: &str, end: &End) -> String {
+    match end {
+        End::Stopped => format!("{container} stopped on {node}"),
+        End::Exited(exit) => format!("{container} ended on {node}: {exit}"),
+        End::StartFailed { reason } => format!("{container} could not start on {node}: {reason}"),
+        End::Refused { reason } => format!("{node} refused to run {container}: {reason}"),
+        End::Unhealthy { reason } => format!("{container} was stopped on {node} as unhealthy: {reason}"),
+        End::Done { .. } => format!("{node} has finished its work on the files of {container}"),
+        End::Failed { reason } => format!("{node} has failed in its work on the files of {container}: {reason}"),
+        End::HandedOver { .. } => format!("{container} left {node} with its memory"),
+        End::NotResumed { reason } => format!("{container} could not be resumed on {node}: {reason}"),
+    }
 }
 
 impl Tell for Event {
@@ -82,6 +100,10 @@ impl Tell for Event {
             FencingAwaitsOperator { name, reason, .. } => {
                 write!(f, "fencing of {name} needs an operator ({reason}): {}", confirm_down(name))
             }
+            NodeFenced { name, incarnation, proof: Proof::LeaseOver { voters, .. }, .. } => {
+                let (name, voters) = (with_incarnation(name, incarnation), voters.len());
+                write!(f, "{name} is fenced: {voters} voters confirm that its lease has expired")
+            }
             NodeFenced { name, incarnation, proof, .. } => {
                 write!(f, "{} is fenced: {proof}", with_incarnation(name, incarnation))
             }
@@ -113,6 +135,9 @@ impl Tell for Event {
                 };
                 write!(f, "{name} {does} when its node loses contact with the majority, from its next start on")
             }
+            ContainerAssigned { name, node, trigger: Trigger::Job, .. } => {
+                write!(f, "{} works on the files of {name}{epoch}", names.node_name(*node))
+            }
             ContainerAssigned { name, node, trigger, .. } => {
                 write!(f, "{name}{epoch} assigned to {}: {}", names.node_name(*node), trigger.told(names))
             }
@@ -134,7 +159,7 @@ impl Tell for Event {
                 write!(f, "{name}{epoch} stopping on {}", names.node_name(*node))
             }
             ContainerClosed { name, node, end, .. } => {
-                write!(f, "{name}{epoch} closed on {}: {end}", names.node_name(*node))
+                f.write_str(&closed(&format!("{name}{epoch}"), &names.node_name(*node), end))
             }
             ContainerHeld { name, reason, .. } => write!(f, "{name} held: {reason}"),
             ContainerDeleted { name, container, .. } => write!(f, "{name} ({container}) deleted"),
@@ -212,12 +237,16 @@ impl Tell for Event {
                 write!(f, "{name} has no health checks")
             }
             ContainerHealthChanged { name, probes, .. } => write!(f, "{name} has new health checks: {probes}"),
-            JobBegun { name, job, .. } => write!(f, "{name}: {} has been ordered", job.told(names)),
-            JobDone { name, job, bytes: 0, .. } => write!(f, "{name}: {} is done", job.told(names)),
+            // A rescue only opens the files, so its end does not say that anything was rescued.
+            JobBegun { name, job, .. } if **job == Job::Rescue => write!(f, "{name}: a rescue session begins"),
+            JobDone { name, job, .. } if **job == Job::Rescue => write!(f, "{name}: the rescue session has ended"),
+            JobBegun { name, job, .. } => write!(f, "{name}: started {}", job.told(names)),
             // The size may be that of the files that it has replaced.
-            JobDone { name, job, .. } if job.replaces_files() => write!(f, "{name}: {} is done", job.told(names)),
+            JobDone { name, job, bytes, .. } if *bytes == 0 || job.replaces_files() => {
+                write!(f, "{name}: finished {}", job.told(names))
+            }
             JobDone { name, job, bytes, .. } => {
-                write!(f, "{name}: {} is done, {} MiB", job.told(names), bytes.div_ceil(1 << 20))
+                write!(f, "{name}: finished {} ({})", job.told(names), rounded_size(*bytes))
             }
             JobFailed { name, job, reason, .. } => write!(f, "{name}: {} failed: {reason}", job.told(names)),
             PathLost { name, member, address, .. } => {
@@ -242,5 +271,26 @@ impl Tell for Event {
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.tell(&Ids, f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::ids::{ContainerId, Epoch, NodeId};
+
+    #[test]
+    fn work_on_files_is_told_in_plain_words() {
+        let (container, name) = (ContainerId(1), Name::new("web").expect("a name"));
+        let done =
+            |job: Job, bytes| Event::JobDone { container, name: name.clone(), job: job.into(), bytes }.to_string();
+        let snapshot = || Job::TakeSnapshot { name: Name::new("a").expect("a name") };
+        assert_eq!(done(snapshot(), 10 << 10), "web: finished taking snapshot a (10 KiB)");
+        assert_eq!(done(snapshot(), (1 << 20) - 1), "web: finished taking snapshot a (1 MiB)");
+        assert_eq!(done(snapshot(), 0), "web: finished taking snapshot a");
+        assert_eq!(done(Job::Rescue, 0), "web: the rescue session has ended");
+        let end = End::Done { bytes: 0 };
+        let closed = Event::ContainerClosed { container, name, node: NodeId(1), epoch: Epoch(2), end };
+        assert_eq!(closed.to_string(), "n1 has finished its work on the files of web e2");
     }
 }

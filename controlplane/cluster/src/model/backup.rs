@@ -407,10 +407,10 @@ impl DiskFill {
 /// Returns the size, the pause, and whether it is of one moment.
 impl fmt::Display for Backup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mib = |bytes: u64| bytes.div_ceil(1 << 20);
+        let size = super::resources::rounded_size;
         match self.id.get(..8) {
-            Some(id) => write!(f, "{id}, {} MiB, {} MiB new", mib(self.bytes), mib(self.added_bytes))?,
-            None => write!(f, "{} MiB", mib(self.bytes))?,
+            Some(id) => write!(f, "{id}, {}, {} new", size(self.bytes), size(self.added_bytes))?,
+            None => f.write_str(&size(self.bytes))?,
         }
         if self.pause.0 > 0 {
             write!(f, ", paused for {}", self.pause)?;

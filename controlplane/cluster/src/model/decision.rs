@@ -140,7 +140,7 @@ impl Tell for Trigger {
             Trigger::GivenUp { on } => write!(f, "{} could not keep it running", names.node_name(*on)),
             Trigger::FailoverAsked => f.write_str("failover on request"),
             Trigger::Failed { on, what } => write!(f, "restart after it failed on {}: {what}", names.node_name(*on)),
-            Trigger::Job => f.write_str("a job on its volume"),
+            Trigger::Job => f.write_str("work on its files"),
             Trigger::Failback => f.write_str("failback to its home"),
             Trigger::Rebalance { why } => write!(f, "rebalance: {why}"),
             Trigger::Updated => f.write_str("return after the update of its node"),

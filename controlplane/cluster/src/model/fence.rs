@@ -141,7 +141,7 @@ impl fmt::Display for Proof {
 impl fmt::Display for FenceCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            FenceCause::Silence => f.write_str("silent at a majority beyond its lease"),
+            FenceCause::Silence => f.write_str("a majority has not heard from it for longer than its lease"),
             FenceCause::Operator { reason } => write!(f, "operator: {reason}"),
             FenceCause::RebootSeen { .. } => f.write_str("came back under another boot id"),
             FenceCause::StopOverdue => f.write_str("could not stop a container within its budget"),

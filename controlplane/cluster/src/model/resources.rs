@@ -41,3 +41,11 @@ impl fmt::Display for Resources {
         write!(f, "{} mCPU, {} MiB", self.cpu_millis, self.memory_bytes >> 20)
     }
 }
+
+/// Returns a size in whole KiB or MiB, rounded up.
+pub(crate) fn rounded_size(bytes: u64) -> String {
+    match bytes.div_ceil(1 << 10) {
+        kib @ ..1_024 => format!("{kib} KiB"),
+        kib => format!("{} MiB", kib.div_ceil(1 << 10)),
+    }
+}

@@ -182,6 +182,6 @@ fn group_on_a_local_storage_comes_back_on_one_node() {
         until_so("all run", || lab.containers(&names).iter().all(|it| it.running));
         let node = lab.containers(&names).remove(0).node;
         let jobs = said(lab, "events --kind container-assigned");
-        assert_eq!(jobs.matches(&format!("assigned to {node}: a job on")).count(), 3, "{jobs}");
+        assert_eq!(jobs.matches(&format!("{node} works on the files of")).count(), 3, "{jobs}");
     });
 }
