@@ -143,7 +143,7 @@ pub fn why(state: &State, group: &Group, now: WallTime) -> Vec<String> {
             made.trigger.told(state)
         ));
         for (reason, nodes) in made.rejections.iter().flat_map(|count| count.grouped(state, made)) {
-            lines.push(format!("{nodes} refused the group: {reason}"));
+            lines.push(format!("ruled out for the group: {reason} ({nodes})"));
         }
     }
     if let Some(home) = group.home.filter(|home| group.node.is_some_and(|node| node != *home)) {

@@ -69,6 +69,8 @@ fn a_connection_counts_on_through_moves_and_their_failures() {
         assert!(lab.say(&["container", "move", "web", "--live"]).is_err());
         assert!(events(lab, "handover-aborted").contains("took longer than"), "{}", events(lab, "handover-aborted"));
         assert_eq!(place(lab, "web"), ("node-1".to_owned(), 5));
+        let why = lab.say(&["container", "why", "web"]).expect("it answers");
+        assert!(why.contains("did not take place") && !why.contains("was chosen"), "{why}");
         connection.counts_on();
         connection.close().expect("no reset and no wrong byte");
 

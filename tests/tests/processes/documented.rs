@@ -1,7 +1,7 @@
 //! Runs the commands of the pages that new users follow, as they stand there, so that the pages stay true.
 //!
 //! Every block marked `sh` is run, in order, by one shell for each page. A comment `<!-- not-run: why -->` above a block
-//! leaves it out; readers do not see it.
+//! leaves it out; readers do not see it. Every block marked `text` must be a part of their output.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -28,7 +28,8 @@ fn page_runs(test: &str, page: &str) {
     }
     namespaces::enclose(test, || {
         let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page));
-        let (script, left_out) = script(&text.expect("a page"));
+        let text = text.expect("a page");
+        let (script, left_out) = script(&text);
         left_out.iter().for_each(|(line, why)| not_run(&format!("commands of {page}, line {line}"), why));
         assert!(script.lines().any(|line| line.starts_with("quoratectl ")), "{page} has no commands");
         // Each test has the same pid in its own namespace.
@@ -48,6 +49,9 @@ fn page_runs(test: &str, page: &str) {
         let out = shell.output().expect("bash runs");
         let (said, errors) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
         assert!(out.status.success(), "a command of {page} failed:\n{said}\n{errors}");
+        for block in text.split("```text\n").skip(1).filter_map(|rest| rest.split("```").next()) {
+            assert!(said.contains(block), "{page} shows\n{block}\nbut its commands print\n{said}");
+        }
     });
 }
 

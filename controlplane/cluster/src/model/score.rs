@@ -64,32 +64,30 @@ impl StableHash for Score {
     }
 }
 
-impl Score {
-    /// Returns the part of the text about anti-affinity groups; empty if the node has none of their containers.
-    fn shared_with(&self) -> String {
-        match (self.same_node, self.same_domain) {
-            (0, 0) => String::new(),
-            (0, near) => format!("{near} of its anti-affinity groups in the same failure domain, "),
-            (here, _) => format!("{here} of its anti-affinity groups there, "),
-        }
-    }
-}
-
+/// Names what counts against the node, and then its room.
 impl fmt::Display for Score {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let drawbacks = [
+            (self.astray, "ranked lower because of where it last ran".to_owned()),
+            (self.copies_lacking > 0, "needs a copy of its files first".to_owned()),
+            (self.role == Role::Standby, "a standby node".to_owned()),
+            (self.flapping, "fell silent several times lately".to_owned()),
+            (self.preferred_tier > 0, format!("only choice {} by its preferred owners", self.preferred_tier + 1)),
+            (self.same_node > 0, format!("{} of its anti-affinity groups there", self.same_node)),
+            (
+                self.same_node == 0 && self.same_domain > 0,
+                format!("{} of its anti-affinity groups in the same failure domain", self.same_domain),
+            ),
+        ];
+        for (_, drawback) in drawbacks.iter().filter(|(applies, _)| *applies) {
+            write!(f, "{drawback}; ")?;
+        }
+        let percent = |Reverse(permille): Reverse<u32>| format!("{}.{} %", permille / 10, permille % 10);
         write!(
             f,
-            "{}{}{}{}, tier {}, {}memory headroom {}.{} %, cpu headroom {}.{} %",
-            if self.astray { "ranked lower because of where it last ran, " } else { "" },
-            if self.copies_lacking > 0 { "needs a copy of its files first, " } else { "" },
-            self.role,
-            if self.flapping { ", flapping" } else { "" },
-            self.preferred_tier,
-            self.shared_with(),
-            self.memory_headroom.0 / 10,
-            self.memory_headroom.0 % 10,
-            self.cpu_headroom.0 / 10,
-            self.cpu_headroom.0 % 10
+            "{} of its memory and {} of its CPU stay free",
+            percent(self.memory_headroom),
+            percent(self.cpu_headroom)
         )
     }
 }

@@ -5,7 +5,7 @@ use cluster::query::placement::after_return;
 use cluster::{
     Assignment, Container, Decision, Health, Intent, Member, Membership, Names as _, Node, NodeId, Observed, Order,
     Placement, Proof, Receipt, ReceiptScope, Revision, Score, Span, State, Status, Tell as _, Template, TemplateSight,
-    Unplaced,
+    Trigger, Unplaced,
 };
 
 use self::storages::is_bound;
@@ -394,7 +394,12 @@ pub fn decision(state: &State, at: Revision, decision: &Decision) -> v1::Decisio
 /// Explains why a container is where it is, one fact a line, the most important first.
 pub fn why(state: &State, of: &Container, suspect: impl Fn(NodeId) -> bool) -> v1::WhyReply {
     let shown = container(state, of, suspect);
-    let word = shown.state().as_str_name().trim_start_matches("CONTAINER_STATE_").to_ascii_lowercase();
+    let word = match shown.state() {
+        v1::ContainerState::Unplaced if shown.upkeep.as_ref().is_some_and(|it| it.waits_ms > 0) => {
+            "waiting for a restart".to_owned()
+        }
+        other => other.as_str_name().trim_start_matches("CONTAINER_STATE_").to_ascii_lowercase(),
+    };
     let mut lines = vec![match &shown.assignment {
         Some(held) => format!("{} ({}) is {word} on {}", of.spec.name, of.id, held.node),
         None => format!("{} ({}) is {word}", of.spec.name, of.id),
@@ -432,7 +437,9 @@ pub fn why(state: &State, of: &Container, suspect: impl Fn(NodeId) -> bool) -> v
     }
     let recorded = of.decision.map(|at| (at, state.decision(at)));
     let mut decision_lines = Vec::new();
-    if let Some((_, Some(made))) = &recorded {
+    if let Some(line) = recorded.and_then(|(_, made)| aborted_move(state, of, made?)) {
+        lines.push(line);
+    } else if let Some((_, Some(made))) = &recorded {
         match made.chosen {
             Some(node) => {
                 let choice = format!("{} was chosen ({})", state.node_name(node), made.trigger.told(state));
@@ -446,8 +453,8 @@ pub fn why(state: &State, of: &Container, suspect: impl Fn(NodeId) -> bool) -> v
         }
         for count in made.rejections.iter() {
             let reasons = count.grouped(state, made).into_iter().map(|(reason, nodes)| format!("{reason} ({nodes})"));
-            let refused = if count.nodes == 1 { "1 node".to_owned() } else { format!("{} nodes", count.nodes) };
-            decision_lines.push(format!("{refused} refused: {}", reasons.collect::<Vec<_>>().join("; ")));
+            let nodes = if count.nodes == 1 { "1 node was".to_owned() } else { format!("{} nodes were", count.nodes) };
+            decision_lines.push(format!("{nodes} ruled out: {}", reasons.collect::<Vec<_>>().join("; ")));
         }
         lines.extend_from_slice(&decision_lines);
     } else if let Some((_, None)) = recorded {
@@ -457,12 +464,26 @@ pub fn why(state: &State, of: &Container, suspect: impl Fn(NodeId) -> bool) -> v
     lines.extend(failures::why(state, of));
     lines.extend(services::why(state, of));
     lines.extend(disks::why(state, of));
-    if of.displacements > 0 {
+    // The decision names the last loss already.
+    let is_after_loss = recorded.and_then(|(_, made)| made).is_some_and(|made| {
+        matches!(made.trigger, Trigger::Failover { .. } | Trigger::StorageLost { .. } | Trigger::NetworkLost { .. })
+    });
+    if of.displacements > u32::from(is_after_loss) {
         let times = if of.displacements == 1 { "once".to_owned() } else { format!("{} times", of.displacements) };
-        lines.push(format!("it has lost its node, storage or network {times}"));
+        lines.push(format!(
+            "since its creation, it was interrupted {times} by the failure of a node, storage or network"
+        ));
     }
     let decision = recorded.and_then(|(at, made)| Some(decision(state, at, made?)));
     v1::WhyReply { lines, decision_lines, decision, revision: state.revision().0, no_majority: None }
+}
+
+/// Describes the decision `made`, if it chose the target of a move that was aborted, undone or only rehearsed.
+fn aborted_move(state: &State, of: &Container, made: &Decision) -> Option<String> {
+    let held = of.assignment()?;
+    let is_moving = matches!(held.order, Order::Prepare { .. } | Order::Handoff { .. } | Order::Blocked { .. });
+    let target = state.node_name(made.chosen.filter(|target| *target != held.node && !is_moving)?);
+    Some(format!("its move to {target} ({}) did not take place", made.trigger.told(state)))
 }
 
 pub fn template(template: &Template) -> v1::Template {
