@@ -182,7 +182,7 @@ impl Words for Rejection {
                 "its agent has not said that it knows all that the container asks for: upgrade it, if it is older".into()
             }
             AgentTooOld => {
-                "its agent is too old for this container, or has not reported its version yet; upgrade it if it is older".into()
+                "its agent has not reported that it supports this container; wait if it has just started, upgrade it if it is older".into()
             }
             GroupElsewhere { group } => format!("its group {group} is on another node"),
             FolderMissing { folder, fault } => format!("folder {folder} cannot be used there: {fault}"),

@@ -10,7 +10,7 @@ pub(super) const NOT_VERIFIED: &str = "not verified";
 const PHRASES: &[(&str, &str)] = &[
     (
         "its agent has not said that it knows all that the container asks for: upgrade it, if it is older",
-        "its agent is too old for this container, or has not reported its version yet; upgrade it if it is older",
+        "its agent has not reported that it supports this container; wait if it has just started, upgrade it if it is older",
     ),
     ("no runtime works there", "the node has no working container runtime"),
     ("its ports lead to no container: ", "the node cannot forward ports to containers: "),

@@ -35,7 +35,7 @@ impl Rejection {
             Rejection::NoRuntime | Rejection::ForwardsNothing { .. } => {
                 format!("repair {node}; see `quoratectl node show {node}`")
             }
-            Rejection::AgentTooOld => format!("upgrade the agent of {node}"),
+            Rejection::AgentTooOld => format!("wait if {node} has just started, or else upgrade its agent"),
             Rejection::RunsNoSystems => format!("see the log of the agent of {node}, which says what it lacks"),
             Rejection::CpuShort { .. } => format!("add a node, or `quoratectl container set {container} --cpu CORES`"),
             Rejection::MemoryShort { .. } => {
