@@ -188,6 +188,7 @@ impl StorageDriver for Devices {
         let mut health = Health::default();
         let probed = self.check().and_then(|()| self.prepare_folder()).and_then(|()| {
             health = self.own_folder().probe(AreaMethod::Overlay, root);
+            health.fault = health.fault.take().map(|fault| format!("on the node's own disk: {fault}"));
             if health.fault.is_none() { self.engine.probe(&self.storage, &mut health) } else { Ok(()) }
         });
         let fault = probed.err().map(|error| crate::chain(&error)).or(health.fault.take());

@@ -175,7 +175,9 @@ pub fn storage_outages(state: &State) -> impl Iterator<Item = cluster::Alarm> {
             let (node, fault) = (&node.name, &finding.fault);
             let suspect = match storage.kind {
                 StorageKind::Mirror { .. } => "the nodes",
-                StorageKind::San { .. } => "its array",
+                // These also need room on each node's own disk.
+                StorageKind::San { .. } => "the nodes and the array",
+                StorageKind::Rbd { .. } => "the nodes and Ceph",
                 _ => "its server",
             };
             let text =
