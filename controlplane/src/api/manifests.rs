@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ::cluster::command::Kind;
 use ::cluster::{AccountRole, Command, Entry, Name, Rejected, Revision, State, apply, planner};
 use proto::convert::ConvertError;
 use proto::convert::request::{self, Mutation};
@@ -496,7 +497,16 @@ fn tried_as<M: Mutation>(
     let (index, at) = (Revision(scratch.revision().0 + 1), scratch.clock());
     let outcome = apply(scratch, index, &Entry { at, request: None, actor: None, command }).outcome;
     outcome.map(drop).map_err(|refusal| {
-        let problem = rejected(&refusal, Some(scratch));
+        let mut problem = rejected(&refusal, Some(scratch));
+        // The manifest means the object that is there, so another name would not help.
+        if let Rejected::NameTaken { kind: kind @ (Kind::Storage | Kind::Template | Kind::Folder), name, holder } =
+            &refusal
+        {
+            problem.message = format!(
+                "{kind} {name} exists already ({holder}), and cannot be redefined; keep it, or remove it first"
+            )
+            .into();
+        }
         match refusal.field() {
             Some(field) => problem.at(M::path_of(field)),
             None => problem,

@@ -102,7 +102,11 @@ fn manifests_are_applied_once_whole_or_not_at_all() {
     fixture.does("apply --dry-run", &whole, &["+ storage disks", "+ template label", "+ container a"]);
     fixture.does("apply", &whole, &["3 created"]);
     fixture.does("apply", &whole, &["3 as before"]);
-    fixture.refuses(&whole.replace("1.10", "1.11"), 5, &["template label exists already (version 1.10)"]);
+    fixture.refuses(
+        &whole.replace("1.10", "1.11"),
+        5,
+        &["template label exists already (version 1.10), and cannot be redefined"],
+    );
     let written = run("quoratectl", &["get", "-o", "json", "--server", &fixture.cluster.members[0].api], &[]);
     fixture.does("apply", &written.out, &["5 as before"]);
     fixture.does("delete", &whole, &["3 deleted"]);
