@@ -43,7 +43,7 @@ pub fn interval(state: &State) -> Duration {
 
 /// Records usage for as long as this process runs.
 pub async fn record(gateway: Gateway) {
-    let mut was_off = false;
+    let (mut was_off, mut last_clock) = (false, None);
     let (mut before, mut measured, mut saved) = (HashMap::new(), Instant::now(), Instant::now());
     loop {
         let wait = gateway.active().ok().and_then(|active| active.handle.view().state.as_ref().map(interval));
@@ -53,12 +53,18 @@ pub async fn record(gateway: Gateway) {
         let Some(state) = &view.state else { continue };
         let now_ms = state.unix_ms(clock::cluster_time(state));
         active.usage.forget_outdated(&active.handle.events);
+        let since = last_clock.replace(state.clock()).unwrap_or(state.clock());
         let series = if view.leads {
             let apart = std::mem::replace(&mut measured, Instant::now()).elapsed();
             let used = usage::gather(&active, state, None, wire::Measure::default()).await;
             note_oom_kills(&active, state, &used);
             let now = totals(state, used);
-            let series = rates(&before, &now, apart, now_ms);
+            let mut series = rates(&before, &now, apart, now_ms);
+            for container in state.containers() {
+                if let Some(kills) = container.oom_kills.as_ref().filter(|kills| kills.at > since) {
+                    add_peak(&mut series, container.id.to_string(), kills.limit_bytes, now_ms);
+                }
+            }
             before = now;
             series
         } else {
@@ -178,9 +184,29 @@ fn rates(
     now.iter().map(series).collect()
 }
 
+/// Records that a container has reached its memory limit, which measurements miss if the kernel kills at once. The kernel's
+/// `memory.peak` does not help: it counts file caches, and cannot be reset before Linux 6.12.
+fn add_peak(all: &mut Vec<v1::UsageSeries>, id: String, limit_bytes: u64, time_unix_ms: i64) {
+    let place = all.iter().position(|series| series.id == id).unwrap_or_else(|| {
+        all.push(v1::UsageSeries { id, ..Default::default() });
+        all.len() - 1
+    });
+    let point = all[place].points.pop().unwrap_or(v1::UsagePoint { time_unix_ms, ..Default::default() });
+    all[place].points.push(v1::UsagePoint { memory_peak_bytes: limit_bytes, ..point });
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn kill_for_memory_is_a_peak_whether_or_not_the_container_survives() {
+        let totals = HashMap::from([("c1".to_owned(), Totals { memory_bytes: 7, ..Totals::default() })]);
+        let mut series = rates(&totals, &totals, INTERVAL_MIN, 5);
+        ["c1", "c2"].into_iter().for_each(|id| add_peak(&mut series, id.to_owned(), 256, 5));
+        let points = series.iter().flat_map(|it| &it.points).map(|it| (it.memory_bytes, it.memory_peak_bytes));
+        assert_eq!(points.collect::<Vec<_>>(), [(7, 256), (0, 256)]);
+    }
 
     #[test]
     fn rates_are_of_one_epoch() {

@@ -78,8 +78,10 @@ impl Hierarchies {
         let statistics = text("memory.stat")?;
         // Version 1 counts the groups below in lines of their own.
         let cached = |name: &str| field(&statistics, &format!("total_{name}")).or_else(|| field(&statistics, name));
-        let cached = ["active_file ", "inactive_file ", "slab_reclaimable "].into_iter().filter_map(cached).sum();
-        Some(used.trim().parse::<u64>().ok()?.saturating_sub(cached))
+        let files: u64 = ["active_file ", "inactive_file "].into_iter().filter_map(cached).sum();
+        // Version 1 has one figure for all kernel memory, most of which caches the names and inodes of files.
+        let names = cached("slab_reclaimable ").or_else(|| text("memory.kmem.usage_in_bytes")?.trim().parse().ok());
+        Some(used.trim().parse::<u64>().ok()?.saturating_sub(files + names.unwrap_or_default()))
     }
 
     /// Usage of the group at `path`, and its first process. `None` if no hierarchy has such a group. `with_processes` adds
@@ -362,6 +364,8 @@ mod tests {
             ("pids", "cgroup.procs", "1\n"),
             ("cpuacct", "cpuacct.usage", "5000000\n"),
             ("memory", "memory.usage_in_bytes", "4096\n"),
+            ("memory", "memory.stat", "total_inactive_file 1000\n"),
+            ("memory", "memory.kmem.usage_in_bytes", "3000\n"),
         ];
         for (controller, file, text) in files {
             fs::create_dir_all(group(controller)).expect("a folder");
@@ -371,6 +375,7 @@ mod tests {
         let hierarchies = Hierarchies { controllers, unified: None };
         let (used, _) = hierarchies.usage(Path::new("/quorate/i1/stop/c1"), false).expect("it is there");
         assert_eq!((used.process_count, used.cpu_us, used.memory_bytes), (1, 5_000, 4_096));
+        assert_eq!(used.memory_held_bytes, 96, "cached files and their inodes do not count");
         assert_eq!(hierarchies.usage(Path::new("/quorate/i1/stop/c2"), false), None);
     }
 
