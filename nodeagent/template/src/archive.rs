@@ -24,9 +24,17 @@ const XATTR: &str = "SCHILY.xattr.";
 const ACL: &str = "SCHILY.acl.";
 const SPARSE: &str = "GNU.sparse.";
 
+/// Whether an archive must have its end mark.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum EndMark {
+    Required,
+    /// A digest shows that nothing is missing. `umoci insert` ends a layer after its last file, without padding.
+    Optional,
+}
+
 /// Puts every entry of the archive `content` into the tree.
-pub fn unpack(content: impl Read, build: &mut Build<'_, '_>) -> Result<(), ImportError> {
-    let mut stream = Stream { inner: content, left: 0, padding: 0, headers: 0 };
+pub fn unpack(content: impl Read, end_mark: EndMark, build: &mut Build<'_, '_>) -> Result<(), ImportError> {
+    let mut stream = Stream::new(content, end_mark);
     loop {
         let entry = stream.next_entry().map_err(|fault| fault.at(build.at().to_owned(), build.limits()))?;
         let Some(entry) = entry else { break };
@@ -54,7 +62,7 @@ pub fn look(
     limits: &Limits,
     visit: &mut dyn FnMut(Listed<'_>) -> io::Result<bool>,
 ) -> Result<(), ImportError> {
-    let (mut stream, mut at) = (Stream { inner: content, left: 0, padding: 0, headers: 0 }, String::new());
+    let (mut stream, mut at) = (Stream::new(content, EndMark::Required), String::new());
     let mut all = || -> Result<(), Fault> {
         while let Some(entry) = stream.next_entry()? {
             at = escaped(&entry.name());
@@ -198,6 +206,7 @@ struct Stream<R> {
     padding: u64,
     /// Bytes of headers read since the last entry.
     headers: u64,
+    end_mark: EndMark,
 }
 
 impl<R: Read> Read for Stream<R> {
@@ -210,13 +219,18 @@ impl<R: Read> Read for Stream<R> {
 }
 
 impl<R: Read> Stream<R> {
+    fn new(inner: R, end_mark: EndMark) -> Stream<R> {
+        Stream { inner, left: 0, padding: 0, headers: 0, end_mark }
+    }
+
     /// Returns the next entry, or `None` at the end mark. Skips what remains of the last entry.
     fn next_entry(&mut self) -> Result<Option<Entry>, Fault> {
         self.headers = 0;
         let (mut long_name, mut long_link, mut extended) = (None, None, None);
         loop {
             let rest = self.left + self.padding;
-            if io::copy(&mut (&mut self.inner).take(rest), &mut io::sink())? < rest {
+            let skipped = io::copy(&mut (&mut self.inner).take(rest), &mut io::sink())?;
+            if skipped < rest && !(skipped == self.left && self.may_end()) {
                 return Err(damaged("it ends within an entry"));
             }
             let mut block = [0; BLOCK];
@@ -274,12 +288,20 @@ impl<R: Read> Stream<R> {
         Ok(())
     }
 
+    /// Whether the data may end instead of the next header.
+    fn may_end(&self) -> bool {
+        self.end_mark == EndMark::Optional && self.headers == 0
+    }
+
+    /// Leaves `block` as it is if the data ends where it may.
     fn block(&mut self, block: &mut [u8; BLOCK]) -> Result<(), Fault> {
+        let may_end = self.may_end();
         self.count(BLOCK as u64)?;
-        self.inner.read_exact(block).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => damaged("it ends without its end mark"),
-            _ => Fault::Io(error),
-        })
+        match io::copy(&mut (&mut self.inner).take(BLOCK as u64), &mut &mut block[..]) {
+            Ok(read) if read == BLOCK as u64 || read == 0 && may_end => Ok(()),
+            Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(Fault::Io(error)),
+            _ => Err(damaged("it ends without its end mark")),
+        }
     }
 
     fn count(&mut self, bytes: u64) -> Result<(), Fault> {

@@ -89,6 +89,10 @@ impl Descriptor {
         NAMES.iter().find_map(|name| self.annotations.get(*name)).map(String::as_str)
     }
 
+    pub fn names(&self) -> Vec<String> {
+        NAMES.iter().filter_map(|name| self.annotations.get(*name).cloned()).collect()
+    }
+
     fn is(&self, media_types: &[&str]) -> bool {
         media_types.contains(&self.media_type.as_str())
     }
@@ -180,7 +184,22 @@ pub fn choose(manifests: &[Descriptor]) -> Result<&Descriptor, ImportError> {
 /// The error for a source that holds more than one image.
 pub fn several(names: impl Iterator<Item = String>) -> ImportError {
     let names: Vec<String> = names.collect();
-    ImportError::Image(format!("the source holds {} images, and one is needed: {}", names.len(), names.join(", ")))
+    ImportError::Image(format!(
+        "the source holds {} images; choose one with PATH:TAG: {}",
+        names.len(),
+        names.join(", ")
+    ))
+}
+
+/// Returns those of `images` that have `tag` among their `names`; without a tag, all.
+pub fn tagged<T>(images: Vec<T>, tag: Option<&str>, names: impl Fn(&T) -> Vec<String>) -> Result<Vec<T>, ImportError> {
+    let Some(tag) = tag else { return Ok(images) };
+    let known: Vec<String> = images.iter().flat_map(&names).collect();
+    if !known.iter().any(|name| name == tag) {
+        let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+        return Err(ImportError::Image(format!("the source has no tag {tag}; it has {known}")));
+    }
+    Ok(images.into_iter().filter(|image| names(image).iter().any(|name| name == tag)).collect())
 }
 
 /// One image in the archive of `docker save` or `podman save`, with the paths of its parts.

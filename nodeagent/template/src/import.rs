@@ -8,7 +8,7 @@ use std::io::{Read, Seek, SeekFrom};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-use crate::archive;
+use crate::archive::{self, EndMark};
 use crate::build::{Build, LeftOut};
 use crate::compression;
 use crate::digest::{Digest, Hashing};
@@ -33,7 +33,7 @@ const NAMED_MAX: usize = 10;
 /// The source and the settings of an import.
 #[derive(Clone, Debug)]
 pub struct ImportRequest {
-    /// An absolute path on this machine, a URL, or `host[:port]/name[:tag|@digest]`.
+    /// An absolute path on this machine, which `:tag` may follow, a URL, or `host[:port]/name[:tag|@digest]`.
     pub source: String,
     pub kind: Source,
     /// For a registry or a URL.
@@ -59,7 +59,7 @@ pub enum Source {
     AsWritten,
     /// It is an alias in the catalogue at this URL.
     Catalogue(String),
-    /// It only names the upload with this name, which is removed after the import.
+    /// It only names the upload with this name, which is removed after the import. `oci:PATH:TAG` chooses an image of it.
     Upload(String),
     /// The template has no files.
     Empty,
@@ -115,6 +115,11 @@ pub fn import(
     Ok(Imported { architecture, ..imported })
 }
 
+/// Splits `PATH:TAG` at its first colon, as skopeo does. `None` unless only the part before the colon exists here.
+pub fn split_tag(source: &str) -> Option<(&str, &str)> {
+    source.split_once(':').filter(|(path, _)| Path::new(path).exists() && !Path::new(source).exists())
+}
+
 struct Import<'a, 'm> {
     request: &'a ImportRequest,
     store: Store,
@@ -133,27 +138,34 @@ struct Staged {
 impl<'m> Import<'_, 'm> {
     fn run(&self) -> Result<Imported, ImportError> {
         let source = &self.request.source;
-        let path = &match &self.request.kind {
+        let (path, tag) = match &self.request.kind {
             Source::Empty => return self.import_nothing(),
             Source::Catalogue(catalogue) => return self.import_alias(catalogue),
-            Source::Upload(name) => upload::path(&self.request.storage, name),
-            Source::AsWritten if source.starts_with('/') => PathBuf::from(source),
+            Source::Upload(name) => {
+                let tagged = source.strip_prefix("oci:").and_then(|rest| rest.split_once(':'));
+                (upload::path(&self.request.storage, name), tagged.map(|(_, tag)| tag))
+            }
+            Source::AsWritten if source.starts_with('/') => {
+                split_tag(source).map_or((source.into(), None), |(path, tag)| (path.into(), Some(tag)))
+            }
             Source::AsWritten if source.contains("://") => {
                 return self.import_url(download::parse(source, self.request.http)?, None);
             }
             Source::AsWritten => return self.import_registry(source),
         };
+        let path = &path;
         let found = fs::metadata(path).map_err(|source| ImportError::SourceUnseen { path: path.to_owned(), source })?;
         if found.is_file() {
             free_space::ensure(&self.request.storage, found.len(), &self.request.limits)?;
-            return self.import_archive(path, found.len());
+            return self.import_archive(path, found.len(), tag);
         }
         if !found.is_dir() {
             let why = "is neither a directory nor a file";
             return Err(ImportError::Unusable { found: path.to_owned(), why });
         }
         let mut folder = match Layout::find(folder::open_at(path)?) {
-            Ok(layout) => return self.import_layout(layout, &self.store.stage()?),
+            Ok(layout) => return self.import_layout(layout, &self.store.stage()?, tag),
+            Err(_) if tag.is_some() => return Err(self.has_no_tags()),
             Err(folder) => folder,
         };
         let inside = |a: &Path, b: &Path| Some(a.canonicalize().ok()?.starts_with(b.canonicalize().ok()?));
@@ -168,6 +180,10 @@ impl<'m> Import<'_, 'm> {
         folder::copy(&mut folder, &mut build)?;
         let (_, left_out) = build.finish()?;
         self.keep(&stage, Staged { image: None, left_out }, None)
+    }
+
+    fn has_no_tags(&self) -> ImportError {
+        ImportError::Unusable { found: self.request.source.clone().into(), why: "has a tag, but is not an image" }
     }
 
     fn build(&self, stage: &Stage) -> Result<Build<'_, 'm>, ImportError> {
@@ -226,7 +242,7 @@ impl<'m> Import<'_, 'm> {
                 });
             }
         }
-        self.import_archive(&path, size)
+        self.import_archive(&path, size, None)
     }
 
     fn import_registry(&self, reference: &str) -> Result<Imported, ImportError> {
@@ -238,11 +254,11 @@ impl<'m> Import<'_, 'm> {
         registry::fetch(&reference, &layout, self.meter, &self.request.limits, &known)?;
         let found = Layout::find(folder::open_at(&layout)?);
         let layout = found.map_err(|_| ImportError::Image("the fetched layout is not complete".to_owned()))?;
-        self.import_layout(layout, &stage)
+        self.import_layout(layout, &stage, None)
     }
 
-    fn import_layout(&self, mut layout: Layout, stage: &Stage) -> Result<Imported, ImportError> {
-        let chosen = layout.choose()?;
+    fn import_layout(&self, mut layout: Layout, stage: &Stage, tag: Option<&str>) -> Result<Imported, ImportError> {
+        let chosen = layout.choose(tag)?;
         let origin = self.origin(if chosen.has_manifest { "image" } else { "saved image" }, &chosen.digest);
         let manifest = chosen.has_manifest.then_some(chosen.digest);
         if let Some(imported) = self.known(&origin)? {
@@ -257,7 +273,7 @@ impl<'m> Import<'_, 'm> {
         Ok(Imported { manifest, ..imported })
     }
 
-    fn import_archive(&self, path: &Path, size: u64) -> Result<Imported, ImportError> {
+    fn import_archive(&self, path: &Path, size: u64, tag: Option<&str>) -> Result<Imported, ImportError> {
         let mut file = File::open(path).map_err(ImportError::io("open source", path))?;
         let failed = |error| ImportError::io("read source", path)(error);
         let mut start = Vec::new();
@@ -271,7 +287,9 @@ impl<'m> Import<'_, 'm> {
         let archive = self.digest_of(&mut file).map_err(failed)?;
         let origin = self.origin("archive", &archive);
         self.meter.go_on()?;
-        if let Some(imported) = self.known(&origin)? {
+        if tag.is_none()
+            && let Some(imported) = self.known(&origin)?
+        {
             return Ok(imported);
         }
         file.seek(SeekFrom::Start(0)).map_err(failed)?;
@@ -281,7 +299,7 @@ impl<'m> Import<'_, 'm> {
         let told = |source| compression::read_error(source, "", &self.request.limits);
         let mut bytes = Hashing::new(Metered { inner: file, meter: self.meter });
         let content = compression::open(&mut bytes, None, &self.request.limits).map_err(told)?;
-        archive::unpack(content, &mut build)?;
+        archive::unpack(content, EndMark::Required, &mut build)?;
         let (tree, left_out) = build.finish()?;
         if bytes.seen().0 != archive {
             return Err(ImportError::Unusable { found: path.to_owned(), why: "changed while it was read" });
@@ -289,7 +307,10 @@ impl<'m> Import<'_, 'm> {
         if let Ok(layout) = Layout::find(tree) {
             let aside = stage.path().join("layout");
             fs::rename(stage.rootfs(), &aside).map_err(ImportError::io("set aside", &aside))?;
-            return self.import_layout(layout, &stage);
+            return self.import_layout(layout, &stage, tag);
+        }
+        if tag.is_some() {
+            return Err(self.has_no_tags());
         }
         self.keep(&stage, Staged { image: None, left_out }, Some(origin))
     }

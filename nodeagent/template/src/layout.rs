@@ -7,7 +7,7 @@ use std::io::{self, Read};
 
 use rustix::fs::FileType;
 
-use crate::archive;
+use crate::archive::{self, EndMark};
 use crate::build::Build;
 use crate::compression::{self, Compression};
 use crate::confined::{ConfinedFolder, kind_of};
@@ -92,10 +92,10 @@ impl Layout {
         if is_image { Ok(layout) } else { Err(layout.folder) }
     }
 
-    /// Finds the image for this machine and reads what it says of itself.
-    pub fn choose(&mut self) -> Result<Chosen, ImportError> {
+    /// Finds the image for this machine, among those named `tag` if that is given, and reads what it says of itself.
+    pub fn choose(&mut self, mut tag: Option<&str>) -> Result<Chosen, ImportError> {
         if self.form == Form::Saved {
-            return self.choose_saved();
+            return self.choose_saved(tag);
         }
         let first = if self.form == Form::Oci { INDEX } else { MANIFEST };
         let mut text = self.small(first, None)?;
@@ -103,6 +103,7 @@ impl Layout {
         for _ in 0..=DEPTH_MAX {
             match Document::read(&text, &what)? {
                 Document::Index(manifests) => {
+                    let manifests = image::tagged(manifests, tag.take(), Descriptor::names)?;
                     let chosen = image::choose(&manifests)?;
                     digest = chosen.digest()?;
                     what = format!("manifest {digest}");
@@ -114,6 +115,9 @@ impl Layout {
                 }
                 Document::Manifest { .. } if what == INDEX => {
                     return Err(ImportError::Image(format!("{INDEX} is not an index")));
+                }
+                Document::Manifest { .. } if tag.is_some() => {
+                    return Err(ImportError::Image("its only image has no tag; give the path alone".to_owned()));
                 }
                 Document::Manifest { config, layers } => {
                     let text = self.small(&self.path(&config)?, Some(&config))?;
@@ -128,9 +132,10 @@ impl Layout {
         Err(ImportError::Image(format!("more than {DEPTH_MAX} indexes are nested")))
     }
 
-    fn choose_saved(&mut self) -> Result<Chosen, ImportError> {
+    fn choose_saved(&mut self, tag: Option<&str>) -> Result<Chosen, ImportError> {
         let text = self.small(MANIFEST, None)?;
         let saved = image::saved(&text).ok_or_else(|| ImportError::Image(format!("{MANIFEST} lists no images")))?;
+        let saved = image::tagged(saved, tag, |image| image.repo_tags.clone().unwrap_or_default())?;
         let saved = match saved.as_slice() {
             [one] => one,
             several => {
@@ -163,7 +168,7 @@ impl Layout {
             let told = |source| compression::read_error(source, "", build.limits());
             let reader = compression::open(&mut compressed, compression, build.limits()).map_err(told)?;
             let mut plain = Hashing::new(reader);
-            let outcome = archive::unpack(&mut plain, build);
+            let outcome = archive::unpack(&mut plain, EndMark::Optional, build);
             let (found, _) = plain.seen();
             drop(plain);
             // Read the rest for the digest. A blob with the wrong digest explains every error that it led to.

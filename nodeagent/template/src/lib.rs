@@ -71,7 +71,7 @@ pub use digest::Digest;
 pub use download::Login;
 pub use error::{EntryError, ImportError};
 pub use image::Image;
-pub use import::{ImportRequest, Imported, Source, import};
+pub use import::{ImportRequest, Imported, Source, import, split_tag};
 pub use policy::{Layer, Limits, Policy, Treatment};
 pub use progress::{Phase, Progress};
 pub use registry::Http;

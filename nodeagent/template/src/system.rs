@@ -107,7 +107,11 @@ pub fn unpack(
     let policy = Policy { devices: Treatment::LeaveOut, fifos: Treatment::Keep, ..Policy::default() };
     let mut build = Build::new(folder::open_at(root)?, Layer::Base, Edition::Current, policy, NODE_LIMITS, &meter);
     build.selection = Some(selection);
-    archive::unpack(open(path, Metered { inner: file, meter: &meter }, &NODE_LIMITS)?, &mut build)?;
+    archive::unpack(
+        open(path, Metered { inner: file, meter: &meter }, &NODE_LIMITS)?,
+        archive::EndMark::Required,
+        &mut build,
+    )?;
     let (mut tree, left_out) = build.finish()?;
     if let Some(file) = left_out.incapable.iter().chain(&left_out.without_xattrs).next() {
         return Err(ImportError::AttributeLost { file: file.to_string() });

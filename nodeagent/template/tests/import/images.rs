@@ -123,6 +123,49 @@ fn named(name: &str) -> serde_json::Value {
     serde_json::json!({"org.opencontainers.image.ref.name": name})
 }
 
+#[test]
+fn tag_after_the_path_chooses_an_image() {
+    let (mut both, mut db) = (image(), ImageParts::new(&[plain(Tar::default().file("db", b"x").end())]));
+    let (mut first, mut second) = (both.point(), db.point());
+    (first["annotations"], second["annotations"]) = (named("web"), named("example.org/db:1"));
+    both.blobs.append(&mut db.blobs);
+    both.index["manifests"] = serde_json::json!([first, second]);
+    let fixture = Fixture::new();
+    both.write(&fixture.beside("layout"));
+    fixture.file("saved.tar", &saved(&image()).end());
+    fixture.file("flat.tar", &flat());
+    fixture.file("flat.tar:1", &flat());
+    let has_db = |source: &str| fixture.import(fixture.beside(source)).map(|it| fixture.root(&it).join("db").exists());
+    for (source, expected) in
+        [("layout:example.org/db:1", true), ("layout:web", false), ("saved.tar:web:1", false), ("flat.tar:1", false)]
+    {
+        assert_eq!(has_db(source).expect("imports"), expected, "{source}");
+    }
+    for (source, words) in [
+        ("layout:mail", "no tag mail; it has web, example.org/db:1"),
+        ("saved.tar:web:2", "no tag web:2; it has web:1"),
+        ("flat.tar:2", "is not an image"),
+    ] {
+        let error = has_db(source).expect_err("there is no such image").line();
+        assert!(error.contains(words), "{error}");
+    }
+}
+
+/// `umoci insert` writes neither the last padding nor the end mark.
+#[test]
+fn layer_may_end_after_a_whole_entry_and_nowhere_else() {
+    let whole = Tar::default().file("a", b"12345").extended(&[("path", b"b")]).file("c", b"12345").end();
+    let imports = |bytes: usize| {
+        let fixture = Fixture::new();
+        ImageParts::new(&[plain(whole[..bytes].to_vec())]).write(&fixture.beside("layout"));
+        fixture.import(fixture.beside("layout")).is_ok()
+    };
+    assert_eq!([517, 1_024, 2_565].map(imports), [true; 3]);
+    // Within a header, a file, its padding, and after an extended header.
+    assert_eq!([100, 512, 516, 600, 1_100, 2_048, 2_564].map(imports), [false; 7]);
+    assert!(Fixture::new().import_tar(&whole[..517]).is_err(), "nothing shows that a plain archive is whole");
+}
+
 /// almalinux:10 has such an index. Any node of the cluster may run the template, so the build for the oldest processors is taken.
 #[test]
 fn of_builds_for_several_generations_of_processors_the_most_general_is_taken() {
@@ -229,7 +272,7 @@ fn saved_images_are_checked_and_must_be_alone() {
     let entry = r#"{"Config": "c.json", "RepoTags": ["NAME"], "Layers": []}"#;
     let two = format!("[{}, {}]", entry.replace("NAME", "web:1"), entry.replace("NAME", "db:1"));
     let error = refused(&fixture, fixture.import_tar(&Tar::default().file("manifest.json", two.as_bytes()).end()));
-    assert!(error.line().ends_with("and one is needed: web:1, db:1"), "{}", error.line());
+    assert!(error.line().ends_with("with PATH:TAG: web:1, db:1"), "{}", error.line());
     // A system may have a file of that name.
     let tree = Tar::default().file("manifest.json", br#"{"name": "app"}"#).file("version", b"1").end();
     assert_eq!(fixture.import_tar(&tree).expect("imports").image, None);
@@ -322,7 +365,7 @@ fn images_for_other_machines_and_sources_with_several_are_refused() {
     (first["annotations"], second["annotations"]) = (named("web"), named("db"));
     two.index["manifests"] = serde_json::json!([first, second]);
     let error = refused_image(&two).line();
-    assert!(error.ends_with("the source holds 2 images, and one is needed: web, db"), "{error}");
+    assert!(error.ends_with("the source holds 2 images; choose one with PATH:TAG: web, db"), "{error}");
     let mut none = image();
     none.index["manifests"] = serde_json::json!([]);
     assert!(matches!(refused_image(&none), ImportError::Platform { .. }));
