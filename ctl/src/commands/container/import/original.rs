@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
+use std::path::Path;
 
 use ::template::system_scan::Scan;
 use proto::v1;
@@ -12,6 +13,7 @@ pub type Texts = BTreeMap<String, String>;
 
 pub const NO_COUNTERPART: &str = "Quorate has no such setting";
 pub const NO_DEVICES: &str = "Quorate passes no devices to containers";
+const NO_KERNEL_FILES: &str = "a container has its own /proc and /sys, and gets no part of those of the node";
 pub const NO_SWAP: &str = "containers do not swap; --memory gives it more memory";
 pub const NO_HOOKS: &str = "Quorate runs no scripts on the node";
 pub const NO_FIREWALL: &str = "the node has no firewall for it; set the rules up inside the container";
@@ -162,10 +164,14 @@ impl Original {
 
     /// Takes a folder or device of the old host that was mounted at `path`.
     pub fn mount(&mut self, setting: &str, source: &str, path: &str, kind: MountKind) {
-        if source.starts_with("/dev/") {
-            return self.use_device(setting, source);
-        }
         let path = format!("/{}", path.trim_matches('/'));
+        let below = |top: &str| [source, &path].into_iter().find(|it| Path::new(it).starts_with(top));
+        if let Some(device) = below("/dev") {
+            return self.use_device(setting, device);
+        }
+        if let Some(kernel_files) = below("/sys").or(below("/proc")) {
+            return self.lose(Weight::Changes, setting, kernel_files, NO_KERNEL_FILES);
+        }
         self.mounts.push(Mount { setting: setting.to_owned(), source: source.to_owned(), path, kind });
     }
 

@@ -92,6 +92,21 @@ fn devices_shares_and_volumes_get_their_own_remedy() {
 }
 
 #[test]
+fn kernel_files_of_the_host_are_no_folders() {
+    for (entry, remedy) in [
+        ("/sys/kernel/debug sys/kernel/debug", "its own /proc and /sys"),
+        ("/proc mnt/proc", "its own /proc and /sys"),
+        ("/var/lib/lxcfs/proc/meminfo proc/meminfo", "its own /proc and /sys"),
+        ("/dev mnt/dev", "no devices"),
+        ("/var/lib/lxc/100/ttyUSB0 dev/ttyUSB0", "no devices"),
+    ] {
+        let config = format!("unprivileged: 1\nlxc.mount.entry: {entry} none bind");
+        check(&[(PCT, &config)]).lists(remedy).omits("folder add").omits("chown");
+    }
+    check(&[(PCT, "mp0: /system,mp=/devel")]).lists("folder add");
+}
+
+#[test]
 fn what_has_no_room_is_refused_before_the_upload() {
     let (target, spec) = (target(), |text| check(&[(PCT, text)]).spec);
     let node = |text, named| target.node_with_room(&spec(text), named).ok();
