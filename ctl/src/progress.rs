@@ -1,11 +1,9 @@
 //! Shows on standard error what is under way: a spinner on a terminal, otherwise lines for people and nothing for
 //! programs.
 
-use std::collections::BTreeSet;
 use std::future::Future;
 use std::io::IsTerminal;
 use std::pin::pin;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -16,15 +14,12 @@ use crate::output::{Format, escaped};
 /// Delay after which a wait is shown.
 pub const SOON: Duration = Duration::from_secs(1);
 const TICK: Duration = Duration::from_millis(100);
-/// Minimum length, in bytes, of an explanation that is replaced by "the same reason"; a shorter one is read as fast.
-const EXPLANATION_MIN: usize = 30;
 
 /// Whether a spinner is shown; there is one at a time.
 static SPINS: AtomicBool = AtomicBool::new(false);
 
 pub struct Progress {
     shown: Shown,
-    told: Mutex<Told>,
 }
 
 enum Shown {
@@ -39,7 +34,7 @@ impl Progress {
         if let Some(spinner) = Progress::spinner(what) {
             return spinner;
         }
-        let progress = Progress::of(if format.is_for_programs() { Shown::Nothing } else { Shown::Lines });
+        let progress = Progress { shown: if format.is_for_programs() { Shown::Nothing } else { Shown::Lines } };
         progress.say(what);
         progress
     }
@@ -56,7 +51,7 @@ impl Progress {
             return None;
         }
         bar.enable_steady_tick(TICK);
-        Some(Progress::of(Shown::Spinner(bar)))
+        Some(Progress { shown: Shown::Spinner(bar) })
     }
 
     /// Whether each text overwrites the previous one.
@@ -68,7 +63,7 @@ impl Progress {
     pub fn say(&self, what: &str) {
         match &self.shown {
             Shown::Spinner(bar) => bar.set_message(escaped(what)),
-            Shown::Lines => eprintln!("{}", self.shortened(what)),
+            Shown::Lines => eprintln!("{}", escaped(what)),
             Shown::Nothing => {}
         }
     }
@@ -84,37 +79,10 @@ impl Progress {
     /// Prints a line that stays.
     pub fn line(&self, line: &str) {
         match &self.shown {
-            Shown::Spinner(bar) => bar.suspend(|| eprintln!("{}", self.shortened(line))),
-            Shown::Lines => eprintln!("{}", self.shortened(line)),
+            Shown::Spinner(bar) => bar.suspend(|| eprintln!("{}", escaped(line))),
+            Shown::Lines => eprintln!("{}", escaped(line)),
             Shown::Nothing => {}
         }
-    }
-
-    fn of(shown: Shown) -> Progress {
-        Progress { shown, told: Mutex::default() }
-    }
-
-    fn shortened(&self, line: &str) -> String {
-        escaped(&self.told.lock().expect("never held over a panic").shortened(line))
-    }
-}
-
-/// Explanations that were printed already. A failure that is the same on every node is explained once.
-#[derive(Default)]
-struct Told(BTreeSet<String>);
-
-impl Told {
-    /// Returns `line` with "the same reason" in place of an explanation, behind a colon, that was printed already.
-    fn shortened(&mut self, line: &str) -> String {
-        let mut short = None;
-        for (at, _) in line.match_indices(": ") {
-            let (before, explanation) = line.split_at(at + 2);
-            let is_new = explanation.len() < EXPLANATION_MIN || self.0.insert(explanation.to_owned());
-            if !is_new && short.is_none() {
-                short = Some(format!("{before}the same reason"));
-            }
-        }
-        short.unwrap_or_else(|| line.to_owned())
     }
 }
 
@@ -135,31 +103,4 @@ pub async fn with_spinner<T>(what: impl FnOnce() -> String, work: impl Future<Ou
     }
     let _shown = Progress::spinner(&what());
     work.await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_fails_everywhere_is_explained_once() {
-        let mut told = Told::default();
-        let mut said = |line: &str| told.shortened(line);
-        let first = "web e1 closed on node-1: start failed: executable file `/x` not found in $PATH";
-        assert_eq!(said(first), first);
-        assert_eq!(
-            said("starting web: unplaced: could not start on node-1: executable file `/x` not found in $PATH"),
-            "starting web: unplaced: could not start on node-1: the same reason"
-        );
-        let second = first.replace("e1", "e2").replace("node-1", "node-2");
-        assert_eq!(said(&second), "web e2 closed on node-2: the same reason");
-        for line in [
-            "applying: 10 of 10000 objects, 1 failed",
-            "applying: 20 of 10000 objects, 1 failed",
-            "a: short",
-            "b: short",
-        ] {
-            assert_eq!(said(line), line);
-        }
-    }
 }

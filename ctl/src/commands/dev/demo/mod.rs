@@ -100,7 +100,7 @@ pub async fn run(playground: &mut Playground, rounds: usize, progress: &Progress
     create(&client).await?;
     wait_running(playground, &client).await?;
     let runtime = describe_runtime(&client).await?;
-    progress.line(&format!("six containers run on {} ({})", playground.profile.name(), runtime.text));
+    progress.line(&format!("six containers run; {}", runtime.text));
 
     let live_move = live::show(playground, &client, progress).await.context("the live migration")?;
     progress.line(&live_move.for_people());
@@ -254,7 +254,7 @@ async fn describe_runtime(client: &Client) -> Result<Runtime> {
     } else {
         format!("; not used: {}", node.runtimes_refused.join("; "))
     };
-    let text = format!("runtime {name}, fencing class {class}: {}{refused}", node.fencing_class_reason);
+    let text = format!("the nodes have runtime {name} and fencing class {class}{refused}");
     Ok(Runtime { name, class, reason: node.fencing_class_reason.clone(), text })
 }
 
@@ -263,7 +263,7 @@ async fn describe_runtime(client: &Client) -> Result<Runtime> {
 async fn heal(client: &Client, progress: &Progress) -> Result<()> {
     let settings = client.ask(v1::GetSettingsRequest::default()).await?.settings;
     let wait_ms = settings.and_then(|settings| settings.lease_terms).context("the cluster has lease terms")?.wait_ms;
-    progress.say("waiting until the members that started last can prove that a lease is over");
+    progress.say("waiting one lease period, after which new members can fence a node");
     tokio::time::sleep(Duration::from_millis(wait_ms)).await;
     Ok(())
 }
