@@ -305,10 +305,13 @@ async fn import(session: &Session, mut request: v1::ImportTemplateRequest) -> Re
         let mut telling = Telling::new(session.format, &what);
         session.client.import(request, |reply| telling.tell_import(reply)).await
     };
-    if !Path::new(&request.source).exists() {
+    // Without the slash or dot, `debian:12` names an image elsewhere, even beside a directory `debian`.
+    let is_path = ["/", "./", "../"].iter().any(|start| request.source.starts_with(start));
+    let tagged = ::template::split_tag(&request.source).filter(|_| is_path).map(|(path, _)| PathBuf::from(path));
+    if tagged.is_none() && !Path::new(&request.source).exists() {
         request.source = catalogue::resolve_source(session, &request.source).await;
     }
-    let source = PathBuf::from(&request.source);
+    let source = tagged.clone().unwrap_or_else(|| PathBuf::from(&request.source));
     let at_node = match source.is_relative() && source.exists() {
         true => None,
         false => Some(attempt(request.clone()).await).filter(|outcome| !is_only_here(&source, outcome)),
@@ -320,6 +323,7 @@ async fn import(session: &Session, mut request: v1::ImportTemplateRequest) -> Re
             let outcome = attempt(v1::ImportTemplateRequest {
                 upload: upload.name.clone(),
                 node: upload.node.clone(),
+                source: if tagged.is_some() { format!("oci:{}", request.source) } else { request.source },
                 ..request
             })
             .await;
