@@ -68,14 +68,6 @@ impl Progress {
         }
     }
 
-    /// Shows how far some work has come. Unlike an explanation, it is never shortened if it was printed before.
-    pub fn step(&self, how_far: &str) {
-        match &self.shown {
-            Shown::Lines => eprintln!("{}", escaped(how_far)),
-            _ => self.say(how_far),
-        }
-    }
-
     /// Prints a line that stays.
     pub fn line(&self, line: &str) {
         match &self.shown {

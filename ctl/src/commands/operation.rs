@@ -92,7 +92,7 @@ async fn until_ended(session: &Session, id: &str) -> Result<v1::Operation> {
         }
         let line = format!("{}: {}", now.work, if now.text.is_empty() { state(&now) } else { now.text });
         if line != shown {
-            progress.step(&line);
+            progress.say(&line);
             shown.clone_from(&line);
         }
         let late = CliError::late(format!("{line}; the cluster keeps working on it"), "");

@@ -65,7 +65,7 @@ pub async fn until_ended(session: &Session, asked: u64) -> Result<Vec<v1::Run>> 
         match &progress {
             None if began.elapsed() > SOON => progress = Some(Progress::new(session.format, &now)),
             Some(shown) if shown.overwrites() || told.elapsed() > LINE_EVERY => {
-                shown.step(&now);
+                shown.say(&now);
                 told = Instant::now();
             }
             _ => {}

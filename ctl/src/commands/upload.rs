@@ -79,7 +79,7 @@ impl Upload {
                 return Ok(());
             }
             if progress.overwrites() || offset.is_multiple_of(SHOWN_BYTES) {
-                progress.step(&format!("{what}: {}", if total == 0 { memory(offset) } else { part(offset, total) }));
+                progress.say(&format!("{what}: {}", if total == 0 { memory(offset) } else { part(offset, total) }));
             }
         }
     }

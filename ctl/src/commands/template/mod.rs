@@ -382,7 +382,7 @@ impl Telling {
         let tenth = (bytes * 10).checked_div(bytes_total).unwrap_or_default().min(10);
         let progress = self.progress.get_or_insert_with(|| Progress::new(self.format, &self.what));
         if progress.overwrites() || self.said != Some((phase, tenth)) {
-            progress.step(&how_far(node, phase, bytes, bytes_total, entries));
+            progress.say(&how_far(node, phase, bytes, bytes_total, entries));
             self.said = Some((phase, tenth));
         }
     }
