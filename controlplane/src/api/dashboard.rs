@@ -1,7 +1,7 @@
 //! The calls that a web page needs beyond those of each object. Their answers stay small in a large cluster.
 
 use cluster::query::evidence;
-use cluster::{Node, State};
+use cluster::{Alarm, Node, State};
 use proto::convert::request;
 use proto::convert::view::briefs::{Glance, natural, node_brief};
 use proto::v1::dashboard_service_server::DashboardService;
@@ -9,7 +9,7 @@ use proto::{Problem, methods, v1};
 use tonic::{Request, Response, Status};
 
 use super::terminals::Terminals;
-use super::verdict::Evidence;
+use super::verdict::{Evidence, alarmed};
 use super::{login, quorum};
 use crate::agents::tasks::Replies;
 use crate::leader::usage_sampling;
@@ -56,7 +56,7 @@ impl DashboardService for Dashboard {
             && let Ok(active) = self.gateway.active()
             && let Some(state) = &active.handle.view().state
         {
-            judge(&active, state, reply);
+            judge(&active, state, &alarms(&active, state), reply);
         }
         Ok(response)
     }
@@ -86,31 +86,40 @@ impl DashboardService for Dashboard {
 
 fn overview(active: &ActiveMember, state: &State) -> v1::OverviewReply {
     let sight = sight(&active.handle);
+    let alarms = alarms(active, state);
+    let alarmed = alarmed(&alarms);
     let mut nodes: Vec<&Node> = state.nodes().map(|node| &**node).collect();
     nodes.sort_by_cached_key(|&node| natural(node.name.as_str()));
     let containers_max = if nodes.len() <= NODES_IN_DETAIL { CONTAINERS_OF_NODE } else { 0 };
     let glances = state.containers().map(|container| Glance::of(state, container, |node| sight(node).suspect));
     let mut troubled: Vec<Glance> = glances.filter(|glance| glance.troubled).collect();
-    troubled.sort_by_cached_key(Glance::order);
+    troubled.sort_by_cached_key(|glance| glance.order(&alarmed));
     let on_hold = state.containers().filter(|container| container.failure_history().hold.is_some());
     let mut reply = v1::OverviewReply {
         verdict: None,
         on_hold: on_hold.take(TROUBLED_MAX).map(|container| container.spec.name.to_string()).collect(),
         status: Some(super::cluster::member_status(active)),
         quorum: Some(quorum::members(active, state)),
-        nodes: nodes.into_iter().map(|node| node_brief(state, node, sight(node.id), containers_max)).collect(),
+        nodes: nodes
+            .into_iter()
+            .map(|node| node_brief(state, node, sight(node.id), containers_max, &alarmed))
+            .collect(),
         troubled_count: u32::try_from(troubled.len()).unwrap_or(u32::MAX),
         troubled: troubled.into_iter().take(TROUBLED_MAX).map(|glance| glance.brief(state)).collect(),
         revision: state.revision().0,
         no_majority: None,
     };
-    judge(active, state, &mut reply);
+    judge(active, state, &alarms, &mut reply);
     reply
 }
 
-fn judge(active: &ActiveMember, state: &State, overview: &mut v1::OverviewReply) {
+fn alarms(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     let mut alarms = crate::alarms::of_status(active, state);
     alarms.extend(active.lost_address().map(|text| cluster::AlarmKind::NO_MAJORITY.in_general(text)));
+    alarms
+}
+
+fn judge(active: &ActiveMember, state: &State, alarms: &[Alarm], overview: &mut v1::OverviewReply) {
     let missing =
         |it: &std::sync::Arc<cluster::Container>| Some((it.spec.name.to_string(), evidence::missing(state, it)?));
     let first_fault = |node: &std::sync::Arc<cluster::Node>| {
@@ -123,7 +132,7 @@ fn judge(active: &ActiveMember, state: &State, overview: &mut v1::OverviewReply)
         missing: state.containers().filter_map(missing).collect(),
         without_standby: active.handle.without_standby(),
     };
-    overview.verdict = Some(super::verdict::judge(overview, &alarms, &evidence));
+    overview.verdict = Some(super::verdict::judge(overview, alarms, &evidence));
 }
 
 /// Returns the use of a container, if it runs.
@@ -144,7 +153,7 @@ fn sort(active: &ActiveMember, state: &State, found: &mut [Glance], order: &str)
     let figure = |of: fn(v1::UsagePoint) -> u64| move |it: &Glance| usage_of(active, it).0.map(of);
     match order.trim_start_matches('-') {
         "" => {}
-        "name" => by(found, order, |it| it.order().1),
+        "name" => by(found, order, |it| natural(it.container.spec.name.as_str())),
         "state" => by(found, order, |it| it.state.as_str_name()),
         "node" => by(found, order, |it| Some(natural(state.node(it.container.assignment()?.node)?.name.as_str()))),
         "address" => by(found, order, |it| it.container.addresses.first().copied()),
@@ -193,7 +202,9 @@ fn search(active: &ActiveMember, state: &State, asked: &v1::SearchRequest) -> Re
     let there = state.containers().filter(|it| only.is_none() || it.assignment().map(|held| held.node) == only);
     let glances = there.map(|container| Glance::of(state, container, |node| sight(node).suspect));
     let mut found: Vec<Glance> = glances.filter(matches).collect();
-    found.sort_by_cached_key(Glance::order);
+    let alarms = alarms(active, state);
+    let alarmed = alarmed(&alarms);
+    found.sort_by_cached_key(|glance| glance.order(&alarmed));
     sort(active, state, &mut found, &asked.sort)?;
     let brief = |glance: Glance| {
         let (usage, volume) = usage_of(active, &glance);

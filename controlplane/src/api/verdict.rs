@@ -5,6 +5,7 @@ use std::sync::Arc;
 use cluster::query::evidence::Missing;
 use cluster::query::placement::NoStandby;
 use cluster::{Alarm, AlarmKind, AlarmText, Severity};
+use proto::convert::view::briefs::Alarmed;
 use proto::v1::{self, ContainerState, NodeHealth, NodeIntent};
 
 /// Maximum number of lines about containers, and about faults of nodes.
@@ -26,6 +27,7 @@ struct Finding {
     text: String,
     kind: &'static str,
     name: String,
+    alarm: Option<Alarm>,
 }
 
 impl Finding {
@@ -70,12 +72,15 @@ pub fn judge(overview: &v1::OverviewReply, alarms: &[Alarm], evidence: &Evidence
         count(overview.nodes.len() as u32, "node")
     );
     let word = |tone: Tone| format!("{tone:?}").to_lowercase();
-    let shown = |Finding { tone, title, text, kind, name }| v1::VerdictFinding {
+    let shown = |Finding { tone, title, text, kind, name, alarm }| v1::VerdictFinding {
         tone: word(tone),
         title,
         text,
         kind: kind.to_owned(),
         name,
+        container: alarm.as_ref().and_then(container_of).unwrap_or_default().to_owned(),
+        cause: alarm.as_ref().map(|it| it.text.cause()).unwrap_or_default(),
+        alarm: alarm.map(|it| it.id).unwrap_or_default(),
     };
     v1::Verdict {
         tone: word(tone),
@@ -199,30 +204,56 @@ fn findings(overview: &v1::OverviewReply, alarms: &[Alarm], evidence: &Evidence)
     all
 }
 
-fn of_alarm(Alarm { kind, id, text }: &Alarm) -> Finding {
-    const OF_CONTAINERS: [AlarmKind; 3] =
-        [AlarmKind::NO_STANDBY, AlarmKind::ADDRESS_MISSING, AlarmKind::NETWORK_OUTDATED];
+fn of_alarm(alarm: &Alarm) -> Finding {
+    let Alarm { kind, text, .. } = alarm;
     let tone = match kind.severity {
         _ if *kind == AlarmKind::SHUT_DOWN => Tone::Idle,
         Severity::Critical => Tone::Bad,
         Severity::Warning => Tone::Warn,
     };
+    let (objects, name) = object_of(alarm);
+    let line = finding(tone, text.title().to_owned(), &text.detail()).about(objects, &[name]);
+    Finding { alarm: Some(alarm.clone()), ..line }
+}
+
+pub fn alarmed(alarms: &[Alarm]) -> Alarmed<'_> {
+    let mut worst = Alarmed::new();
+    for (container, alarm) in alarms.iter().filter_map(|alarm| Some((container_of(alarm)?, alarm))) {
+        let severity = worst.entry(container).or_default();
+        *severity = alarm.kind.severity.max(*severity);
+    }
+    worst
+}
+
+fn container_of(alarm: &Alarm) -> Option<&str> {
+    match (object_of(alarm), &alarm.id.split('/').collect::<Vec<_>>()[..]) {
+        (("containers", container), _) => Some(container),
+        (("backups", _), [_kind, _target, container]) => Some(container),
+        _ => None,
+    }
+}
+
+/// Returns the kind and the name of the object whose view tells more about an alarm. Both may be empty.
+fn object_of(Alarm { kind, id, .. }: &Alarm) -> (&'static str, &str) {
+    const OF_CONTAINERS: [AlarmKind; 4] =
+        [AlarmKind::NO_STANDBY, AlarmKind::ADDRESS_MISSING, AlarmKind::NETWORK_OUTDATED, AlarmKind::INTERFACE_DOWN];
     let subject: Vec<&str> = id.split('/').skip(1).collect();
-    let (objects, name) = match (kind.name.split('-').next().unwrap_or_default(), &subject[..]) {
+    match (kind.name.split('-').next().unwrap_or_default(), &subject[..]) {
         (_, [.., container]) if [AlarmKind::MIGRATION_LOSS, AlarmKind::VOLUME_STALLED].contains(kind) => {
             ("containers", *container)
         }
         (_, [container]) if OF_CONTAINERS.contains(kind) => ("containers", *container),
-        ("backup", _) => ("backups", ""),
+        ("backup", subject) => ("backups", subject.first().copied().unwrap_or_default()),
+        ("template", [template]) => ("templates", *template),
+        ("notification", _) => ("notifications", ""),
         (_, [storage, ..]) if kind.name.starts_with("storage") || *kind == AlarmKind::MIRROR_DISK_FULL => {
             ("storages", *storage)
         }
-        ("mirror", ["disk", disk]) => ("disks", *disk),
+        ("mirror" | "volume", ["disk", disk]) => ("disks", *disk),
         ("mirror" | "volume" | "out" | "dhcp" | "move" | "stop", [container]) => ("containers", *container),
         ("failover" | "fencing", [node, ..]) => ("nodes", *node),
         _ => ("", ""),
-    };
-    finding(tone, text.title().to_owned(), &text.detail()).about(objects, &[name])
+    }
 }
 
 /// Returns the state of a node that deserves a line, with its tone and meaning.
@@ -290,7 +321,7 @@ fn of_containers(overview: &v1::OverviewReply) -> Vec<Finding> {
 }
 
 fn finding(tone: Tone, title: String, text: &str) -> Finding {
-    Finding { tone, title, text: text.to_owned(), kind: "", name: String::new() }
+    Finding { tone, title, text: text.to_owned(), kind: "", name: String::new(), alarm: None }
 }
 
 /// Returns the names for each key, in the order in which the keys occur.
@@ -389,6 +420,24 @@ mod tests {
         let node_faults = vec![("n1".into(), AlarmText::new("cannot use the storage nfs").because("it hangs"))];
         let verdict = check_with(&[], &Evidence { node_faults, ..Evidence::default() }, |_| {});
         assert!(verdict.starts_with("warn | All containers run, but n1 cannot use the storage nfs |"), "{verdict}");
+    }
+
+    #[test]
+    fn an_alarm_counts_for_its_container_and_not_for_a_namesake() {
+        let alarm = |kind: AlarmKind, subject| kind.about(subject, AlarmText::new("it is wrong"));
+        let alarms = [
+            alarm(AlarmKind::VOLUME_FULL, "db"),
+            alarm(AlarmKind::OUT_OF_MEMORY, "db"),
+            alarm(AlarmKind::BACKUP_OVERDUE, "vault/web"),
+            alarm(AlarmKind::INTERFACE_DOWN, "mail"),
+            alarm(AlarmKind::VOLUME_FULL, "disk/web"),
+            alarm(AlarmKind::BACKUP_OVERDUE, "vault/disk/data"),
+            alarm(AlarmKind::BACKUP_OVERDUE, "vault/cluster/manifest"),
+            alarm(AlarmKind::BACKUP_MAINTENANCE_FAILED, "vault"),
+            alarm(AlarmKind::STORAGE_FULL, "local/n1"),
+        ];
+        let expected = [("db", Severity::Critical), ("mail", Severity::Warning), ("web", Severity::Warning)];
+        assert_eq!(alarmed(&alarms), expected.into());
     }
 
     #[test]

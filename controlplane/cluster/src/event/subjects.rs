@@ -3,6 +3,8 @@
 use std::fmt::Display;
 
 use super::{Event, ExternalsEvent, PlannedEvent, RepairEvent, RepairNews, SiteEvent};
+use crate::model::container::End;
+use crate::model::decision::Trigger;
 use crate::model::ids::{ContainerId, NodeId};
 use crate::model::names::Names;
 use crate::model::reason::Reason;
@@ -36,6 +38,17 @@ impl Event {
     pub fn detail(&self) -> &'static str {
         match self {
             Event::NodeIntentChanged { intent, .. } => intent.word(),
+            Event::ContainerAssigned {
+                trigger:
+                    Trigger::Failover { .. }
+                    | Trigger::StorageLost { .. }
+                    | Trigger::NetworkLost { .. }
+                    | Trigger::GivenUp { .. }
+                    | Trigger::Failed { .. },
+                ..
+            } => "failover",
+            Event::ContainerClosed { end: End::Done { .. } | End::Failed { .. }, .. } => "job",
+            Event::ContainerClosed { end: End::HandedOver { .. }, .. } => "move",
             Event::Planned(PlannedEvent::RebalanceEnded { outcome }) if outcome.is(&Reason::Aborted) => "aborted",
             Event::Planned(PlannedEvent::RebalanceEnded { .. }) => "done",
             Event::Repair(RepairEvent { what: RepairNews::Called, .. }) => "call",

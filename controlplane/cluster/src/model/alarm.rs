@@ -157,6 +157,11 @@ impl AlarmText {
         joined("", &self.parts)
     }
 
+    /// Returns all between the title and what to do.
+    pub fn cause(&self) -> String {
+        joined("", self.split_at_first(Part::Next).0)
+    }
+
     /// Returns all that comes before the first cause, which may be long.
     pub fn summary(&self) -> String {
         joined(&self.title, self.split_at_first(Part::Cause).0)
@@ -226,6 +231,6 @@ mod tests {
         assert_eq!(text.to_string(), "db; old: copy is lost (on n2: stale): a: b; c; wait");
         assert_eq!((text.title(), &*text.detail()), ("db; old: copy is lost", "(on n2: stale): a: b; c; wait"));
         assert_eq!(text.summary(), "db; old: copy is lost (on n2: stale)");
-        assert_eq!(text.fault_and_remedy().1, "wait");
+        assert_eq!((&*text.cause(), &*text.fault_and_remedy().1), ("(on n2: stale): a: b; c", "wait"));
     }
 }

@@ -1,9 +1,15 @@
 //! Shows containers and nodes in short form, for dashboards of large clusters.
 
-use cluster::{AlarmText, Claim, Container, Desired, Names as _, Node, NodeId, NodeReport, State};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use cluster::{AlarmText, Claim, Container, Desired, Names as _, Node, NodeId, NodeReport, Severity, State};
 
 use super::{Sight, state_of, unready};
 use crate::v1;
+
+/// The severity of the worst alarm of each container that has one, by its name.
+pub type Alarmed<'a> = BTreeMap<&'a str, Severity>;
 
 /// A container with what is needed to filter and order it. Only those that are shown become messages.
 pub struct Glance<'s> {
@@ -31,9 +37,10 @@ impl<'s> Glance<'s> {
         Glance { container, state: shown, troubled, text }
     }
 
-    /// Returns the key that puts containers in trouble first, and `web-2` before `web-10`.
-    pub fn order(&self) -> (bool, (&'s str, usize, &'s str)) {
-        (!self.troubled, natural(self.container.spec.name.as_str()))
+    /// Returns the key that puts containers in trouble first, then those with an alarm, and `web-2` before `web-10`.
+    pub fn order(&self, alarmed: &Alarmed) -> impl Ord + use<'s> {
+        let name = self.container.spec.name.as_str();
+        (!self.troubled, Reverse(alarmed.get(name).copied()), natural(name))
     }
 
     pub fn brief(self, state: &State) -> v1::ContainerBrief {
@@ -66,12 +73,12 @@ pub fn natural(name: &str) -> (&str, usize, &str) {
 }
 
 /// Returns a node with up to `containers_max` of its containers.
-pub fn node_brief(state: &State, node: &Node, sight: Sight, containers_max: usize) -> v1::NodeBrief {
+pub fn node_brief(state: &State, node: &Node, sight: Sight, containers_max: usize, alarmed: &Alarmed) -> v1::NodeBrief {
     let owned = || state.claims(node.id).filter(|(_, claim)| *claim == Claim::Owner);
     let mut shown: Vec<Glance> = Vec::new();
     if containers_max > 0 {
         shown.extend(owned().map(|(container, _)| Glance::of(state, container, |_| sight.suspect)));
-        shown.sort_unstable_by_key(Glance::order);
+        shown.sort_by_cached_key(|glance| glance.order(alarmed));
     }
     let v1::Node { name, role, intent, health, .. } = super::node(state, node, sight);
     v1::NodeBrief {
