@@ -1,5 +1,5 @@
-// Copies the published files of xterm.js into the web UI, so that building Quorate needs no npm. To update them, run
-// `npm install --save-exact --save-dev @xterm/xterm@VERSION @xterm/addon-fit@VERSION`, then `node vendor.js`.
+// Copies the published files of xterm.js and uPlot into the web UI, so that building Quorate needs no npm. To update one,
+// run `npm install --save-exact --save-dev PACKAGE@VERSION`, then `node vendor.js`.
 
 import { copyFileSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';
@@ -11,6 +11,9 @@ export const PACKAGES = new URL('node_modules/', import.meta.url);
 export const SOURCES = {
   'addon-fit.LICENSE': '@xterm/addon-fit/LICENSE',
   'addon-fit.mjs': '@xterm/addon-fit/lib/addon-fit.mjs',
+  'uplot.LICENSE': 'uplot/LICENSE',
+  'uplot.css': 'uplot/dist/uPlot.min.css',
+  'uplot.mjs': 'uplot/dist/uPlot.esm.js',
   'xterm.LICENSE': '@xterm/xterm/LICENSE',
   'xterm.css': '@xterm/xterm/css/xterm.css',
   'xterm.mjs': '@xterm/xterm/lib/xterm.mjs',

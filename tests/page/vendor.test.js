@@ -11,7 +11,7 @@ const readJson = (path) => JSON.parse(readFileSync(new URL(path, import.meta.url
 test('the vendored files equal the pinned packages', () => {
   assert.deepEqual(readdirSync(VENDOR).sort(), Object.keys(SOURCES).sort());
   for (const [file, source] of Object.entries(SOURCES)) {
-    const name = source.split('/', 2).join('/');
+    const name = source.split('/', source.startsWith('@') ? 2 : 1).join('/');
     assert.equal(readJson(`node_modules/${name}/package.json`).version, readJson('package.json').devDependencies[name]);
     const isEqual = readFileSync(new URL(file, VENDOR)).equals(readFileSync(new URL(source, PACKAGES)));
     assert.ok(isEqual, `${file} differs from ${source}; run \`node tests/page/vendor.js\``);

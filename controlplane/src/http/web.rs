@@ -125,10 +125,16 @@ mod tests {
     #[test]
     fn the_page_is_embedded_and_small() {
         assert!(file("/").is_some() && file("/page/main.js").is_some() && file("/page/../Cargo.toml").is_none());
-        for (is_vendored, kib_max) in [(false, 200), (true, 400)] {
-            let files = FILES.iter().filter(|(name, _)| name.starts_with("vendor/") == is_vendored);
-            let bytes: usize = files.map(|(_, content)| content.len()).sum();
-            assert!(bytes <= kib_max * 1024, "{bytes} bytes are more than {kib_max} KiB; vendored: {is_vendored}");
+        let index = String::from_utf8_lossy(file("/").expect("the index").1);
+        let kib = |counts: &dyn Fn(&str) -> bool| {
+            FILES.iter().filter(|(name, _)| counts(name)).map(|(_, content)| content.len()).sum::<usize>() / 1024
+        };
+        for (part, size, kib_max) in [
+            ("the first view", kib(&|name| index.contains(&format!("/page/{name}"))), 80),
+            ("all own files", kib(&|name| !name.starts_with("vendor/")), 280),
+            ("the libraries", kib(&|name| name.starts_with("vendor/")), 500),
+        ] {
+            assert!(size <= kib_max, "{part}: {size} KiB are more than {kib_max} KiB");
         }
     }
 
