@@ -2,11 +2,12 @@
 
 import { call, requestId } from './api.js';
 import { h } from './dom.js';
-import { live, mayOperate, refresh } from './live.js';
-import { address, badge, link, prose, quiet, table, trouble } from './parts.js';
+import { form, order } from './form.js';
+import { live } from './live.js';
+import { address, badge, buttons, link, prose, quiet, table, trouble } from './parts.js';
 import { Dialog, followMoves, planned } from './plan.js';
-import { restoreBackup } from './restore.js';
-import { capital, count, span } from './words.js';
+import { changeStorage, clone, rename } from './reconfigure.js';
+import { capital, count, some, span } from './words.js';
 /** @import { Child, Children } from './dom.js' */
 
 /** @typedef {Api.Asked<Api.Action>} Action */
@@ -14,13 +15,6 @@ import { capital, count, span } from './words.js';
 
 /** Maximum number of nodes that a drill visits. */
 const DRILL_MAX = 8;
-
-/** @param {[string, unknown, () => unknown][]} offers Label, condition and effect of each. */
-export function buttons(offers) {
-  const button = (/** @type {typeof offers[0]} */ [label, , onclick]) =>
-    h('button', { key: label, onclick, disabled: Boolean(live.problem || live.cluster?.noMajority) }, label);
-  return mayOperate() && h('div.buttons', { role: 'group', 'aria-label': 'Actions' }, offers.filter(([, fits]) => fits).map(button));
-}
 
 /** Returns the nodes other than `own` that take containers. @param {string | undefined} own */
 const otherNodes = (own) => (live.cluster?.nodes ?? [])
@@ -30,33 +24,45 @@ const otherNodes = (own) => (live.cluster?.nodes ?? [])
 const target = (own) => (_, onchange) => h('label', {}, 'To',
   h('select', { onchange }, h('option', { value: '' }, 'the best node'), otherNodes(own).map((name) => h('option', { key: name }, name))));
 
-/** @param {Api.Container} it @param {() => unknown} [rescue] Opens a rescue shell. */
+/** Returns the buttons of daily work. @param {Api.Container} it @param {() => unknown} [rescue] Opens a rescue shell. */
 export function containerActions(it, rescue) {
   const container = it.spec?.name ?? '';
   const [isWanted, runs] = [it.desired === 'DESIRED_STATE_RUNNING', it.state === 'CONTAINER_STATE_RUNNING'];
-  const isHeld = it.upkeep?.hold || it.state === 'CONTAINER_STATE_HELD';
+  return buttons([
+    ['Start', !isWanted, () => act(`Start ${container}`, () => ({ start: { container } }))],
+    ['Stop', isWanted, () => act(`Stop ${container}`, () => ({ stop: { container } }))],
+    ['Force stop', it.state === 'CONTAINER_STATE_STOPPING', () => order(`Force ${container} to stop`, 'Its processes are killed immediately. Unsaved data is lost.',
+      (requestId) => call('POST /v1/containers/{container}:stop', { requestId, container, force: true }), 'danger'), 'danger'],
+    ['Rescue shell', rescue && (it.state === 'CONTAINER_STATE_STOPPED' || it.isInRescue), () => rescue?.()],
+    ['Restart', runs, () => act(`Restart ${container}`, () => ({ restart: { container } }))],
+    ['Move', runs, () => act(`Move ${container}`, (node) => ({ move: { container, node } }), '', { field: target(it.assignment?.node) })],
+    ['Release', isHeld(it), () => act(`Release ${container}`, () => ({ unhold: { container } }), 'The hold is removed, and the failure count is reset.')],
+  ]);
+}
+
+/** @param {Api.Container} it */
+const isHeld = (it) => it.upkeep?.hold || it.state === 'CONTAINER_STATE_HELD';
+
+/** Returns the other buttons of a container. @param {Api.Container} it */
+export function rareActions(it) {
+  const container = it.spec?.name ?? '';
   /** @type {Field} */
   const reason = (value, onchange) => h('label', {}, 'Reason', h('input', { value, onchange, maxlength: 200 }));
   const protect = (/** @type {string} */ requestId) =>
     call('PUT /v1/containers/{spec.name}', { requestId, spec: { ...it.spec, protected: !it.spec?.protected }, ifRevision: it.revision });
   const storage = it.spec?.storage ?? '';
   const undo = `This can be undone under Leftovers of storage ${storage}, as long as the container's files are still there.`;
-  const showLeftovers = () => (location.hash = `${address('storages', storage)}?node=${it.assignment?.node ?? it.home}`);
+  const leave = () => (location.hash = `${address('storages', storage)}?node=${it.assignment?.node ?? it.home}`);
   return buttons([
-    ['Start', !isWanted, () => act(`Start ${container}`, () => ({ start: { container } }))],
-    ['Stop', isWanted, () => act(`Stop ${container}`, () => ({ stop: { container } }))],
-    ['Force stop', it.state === 'CONTAINER_STATE_STOPPING', () => order(`Force ${container} to stop`, 'Its processes are killed immediately. Unsaved data is lost.',
-      (requestId) => call('POST /v1/containers/{container}:stop', { requestId, container, force: true }))],
-    ['Rescue shell', rescue && (it.state === 'CONTAINER_STATE_STOPPED' || it.isInRescue), () => rescue?.()],
-    ['Restart', runs, () => act(`Restart ${container}`, () => ({ restart: { container } }))],
-    ['Move', runs, () => act(`Move ${container}`, (node) => ({ move: { container, node } }), '', target(it.assignment?.node))],
-    ['Hold', isWanted && !isHeld, () => act(`Hold ${container}`, (text) => ({ hold: { container, reason: text || 'no reason given' } }),
-      'It keeps running, but is not restarted after a failure until it is released.', reason)],
-    ['Release', isHeld, () => act(`Release ${container}`, () => ({ unhold: { container } }), 'The hold is removed, and the failure count is reset.')],
-    ['Failover drill', runs, () => drill(container, it.assignment?.node ?? '', it.spec?.possibleOwners ?? [])],
+    ['Clone', true, () => clone(container)],
+    ['Rename', true, () => rename(container)],
+    ['Change storage', true, () => changeStorage(container)],
+    ['Hold', it.desired === 'DESIRED_STATE_RUNNING' && !isHeld(it), () => act(`Hold ${container}`, (text) => ({ hold: { container, reason: text || 'no reason given' } }),
+      'It keeps running, but is not restarted after a failure until it is released.', { field: reason })],
+    ['Failover drill', it.state === 'CONTAINER_STATE_RUNNING', () => drill(container, it.assignment?.node ?? '', it.spec?.possibleOwners ?? [])],
     ['Protect', !it.spec?.protected, () => order(`Protect ${container}`, 'It cannot be deleted or restored over while it is protected.', protect)],
     ['Unprotect', it.spec?.protected, () => order(`Unprotect ${container}`, 'It can be deleted and restored over again.', protect)],
-    ['Delete', !it.spec?.protected, () => act(`Delete ${container}`, () => ({ delete: { container: `@${it.id}` } }), undo, undefined, showLeftovers)],
+    ['Delete', !it.spec?.protected, () => act(`Delete ${container}`, () => ({ delete: { container: `@${it.id}` } }), undo, { leave, isDestructive: true }), 'danger'],
   ]);
 }
 
@@ -66,7 +72,7 @@ export function groupActions({ spec, state, node: own }) {
   return buttons([
     ['Start', /STOPPED|PARTLY|HELD/.test(state), () => act(`Start ${group}`, () => ({ startGroup: { group } }))],
     ['Stop', !/STOPPED|EMPTY/.test(state), () => act(`Stop ${group}`, () => ({ stopGroup: { group } }))],
-    ['Move', own, () => act(`Move ${group}`, (node) => ({ moveGroup: { group, node } }), '', target(own))],
+    ['Move', own, () => act(`Move ${group}`, (node) => ({ moveGroup: { group, node } }), '', { field: target(own) })],
   ]);
 }
 
@@ -82,55 +88,42 @@ export function nodeActions({ name: node, intent }) {
   ]);
 }
 
-/** @param {string} target @param {boolean} hasBackup @param {string} [container] Unset for all. */
-export function backupActions(target, hasBackup, container) {
-  const request = { target, containers: container ? [container] : [] };
-  return buttons([
-    ['Back up now', true, () => order(`Back up ${container ?? 'everything'} to ${target}`,
-      'A running container is paused briefly for its backup.', (requestId) => call('POST /v1/backups:start', { requestId, ...request }))],
-    ['Verify', hasBackup, () => order(`Verify ${container ?? 'all running containers'} on ${target}`,
-      'The newest backup is restored as a copy without networks, which must start and pass its health checks. The copy is then deleted.',
-      (requestId) => call('POST /v1/backups:verify', { requestId, ...request }))],
-    ['Restore', hasBackup && container, () => restoreBackup(target, container ?? '', live.cluster?.status.clusterId)],
-  ]);
-}
+/** @param {string} target Empty to let the user choose. @param {string[]} containers Empty for everything. */
+export const backUp = (target, containers) => form(`Back up ${some(containers) || 'everything'}${target && ` to ${target}`}`, async () => {
+  const targets = target ? [target] : (await call('GET /v1/backupTargets')).targets.filter((it) => !it.readOnly).map((it) => it.name);
+  if (!targets.length) throw new Error('The cluster has no backup target. An admin adds one under Backups.');
+  return {
+    meaning: 'A running container is paused briefly for its backup.',
+    values: { target: targets[0] },
+    fields: () => (target ? [] : [{ key: 'target', label: 'Target', options: targets }]),
+    submit: async ({ target }, job) => void (await call('POST /v1/backups:start', { requestId: job.id(), target, containers })),
+  };
+});
+
+/** @param {string} target @param {string[]} containers Empty for all that run. */
+export const verify = (target, containers) => order(`Verify ${some(containers) || 'all running containers'} on ${target}`,
+  'The newest backup is restored as a copy without networks, which must start and pass its health checks. The copy is then deleted.',
+  (requestId) => call('POST /v1/backups:verify', { requestId, target, containers }));
 
 /** @param {Api.Run} it */
 export const runActions = ({ number: run, work }) => buttons([
-  ['Cancel', true, () => order('Cancel the operation', `The ${work} stops, and counts as failed.`, (requestId) => call('POST /v1/runs:cancel', { requestId, run }))],
+  ['Cancel', true, () => order('Cancel the operation', `The ${work} stops, and counts as failed.`, (requestId) => call('POST /v1/runs:cancel', { requestId, run }), 'danger')],
 ]);
-
-/** Confirms and sends a request that has no plan. The page shows its progress.
- * @param {string | Dialog} title @param {string} meaning
- * @param {(requestId: string, value: string) => Promise<unknown>} send @param {Field} [field] Asks for the value. */
-export function order(title, meaning, send, field, value = '') {
-  const dialog = typeof title === 'string' ? new Dialog(title) : title;
-  let id = requestId();
-  const input = () => field?.(value, ({ target }) => ([value, id] = [target.value, requestId()]));
-  const draw = (/** @type {Child} */ remark) => dialog.show([h('p', {}, meaning), input(), remark], confirm, 'Close');
-  function confirm() {
-    dialog.show([h('p', {}, 'Sending…'), input()], false, 'Close');
-    send(id, value).then(() => dialog.signal.aborted || dialog.element.close(), (problem) => {
-      // The cluster remembers a refusal under its id.
-      if (problem.status >= 400 && problem.status < 500) id = requestId();
-      draw(trouble(problem));
-    }).then(refresh);
-  }
-  draw('');
-}
 
 /**
  * Shows the plan of an action, and carries out exactly that plan.
- * @param {string} title @param {(value: string) => Action} actionOf @param {Field} [field] Asks for the value.
- * @param {() => unknown} [leave] Runs in place of showing the progress.
+ * @param {string} title @param {(value: string) => Action} actionOf @param {string} [meaning]
+ * @param {{field?: Field, leave?: () => unknown, isDestructive?: boolean}} [more] `field` asks for the value, and `leave` runs in
+ *   place of showing the progress.
  */
-function act(title, actionOf, meaning = '', field, leave) {
+export function act(title, actionOf, meaning = '', { field, leave, isDestructive } = {}) {
   const dialog = new Dialog(title);
   let value = '';
   /** @type {Api.ForeseeReply | undefined} */
   let plan;
   let planning = Promise.resolve();
   let id = '';
+  dialog.isDestructive = Boolean(isDestructive);
   const draw = (/** @type {Child} */ content, canConfirm = false) => dialog.show(
     [meaning && quiet(meaning), field?.(value, ({ target }) => ((value = target.value), (planning = foresee()))), content], canConfirm && confirm);
 
@@ -169,6 +162,7 @@ function act(title, actionOf, meaning = '', field, leave) {
   }
 
   draw(quiet('Planning…'));
+  dialog.focus('input');
   planning = foresee();
 }
 

@@ -28,7 +28,7 @@ async function send(route, request, signal) {
   const [method, template] = route.split(' ');
   /** @type {Record<string, any>} */
   const fields = { ...request };
-  let path = template.replace(/\{(\w+)\.?(\w*)\}/g, (_, name, inner) => {
+  let path = template.replace(/_(\w)/g, (_, letter) => letter.toUpperCase()).replace(/\{(\w+)\.?(\w*)\}/g, (_, name, inner) => {
     const value = fields[name];
     if (inner) return encodeURIComponent(value[inner]);
     delete fields[name];
@@ -36,9 +36,9 @@ async function send(route, request, signal) {
   });
   /** @type {Record<string, string>} */
   const headers = bearer ? { authorization: `Bearer ${bearer}` } : {};
-  if (method === 'GET') path += `?${new URLSearchParams(pairs('', fields))}`;
-  else headers['content-type'] = 'application/json';
-  const body = method === 'GET' ? undefined : JSON.stringify(fields);
+  const body = method === 'GET' || method === 'DELETE' ? undefined : JSON.stringify(fields);
+  if (body) headers['content-type'] = 'application/json';
+  else path += `?${new URLSearchParams(pairs('', fields))}`;
   const answer = await fetch(path, { method, headers, body, signal });
   if (answer.ok) return answer;
   throw new Problem(await answer.json().catch(() => ({ detail: `the answer was HTTP ${answer.status}` })));
@@ -62,6 +62,37 @@ function unreachable(error) {
  */
 export function call(route, request, patienceMs = PATIENCE_MS) {
   return send(route, request ?? {}, AbortSignal.timeout(patienceMs)).then((it) => it.json()).catch(unreachable);
+}
+
+/** Returns the items of all pages.
+ * @template {{page?: Api.PageReply}} R @template T
+ * @param {(request: {page: Api.PageRequest}) => Promise<R>} ask @param {(reply: R) => T[]} items */
+export async function pages(ask, items) {
+  const found = [];
+  let token = '';
+  do {
+    const reply = await ask({ page: { size: 1000, token } });
+    found.push(...items(reply));
+    token = reply.page?.nextToken ?? '';
+  } while (token);
+  return found;
+}
+
+/** @typedef {{storages: Api.Storage, networks: Api.Network, templates: Api.Template, groups: Api.Group, services: Api.Service, disks: Api.Disk}} Listed */
+
+/** Returns all objects of a kind. @template {keyof Listed} K @param {K} kind @returns {Promise<Listed[K][]>} */
+export const all = (kind) => pages((page) => call(/** @type {`GET /v1/${keyof Listed}`} */ (`GET /v1/${kind}`), page), (reply) => Object(reply)[kind]);
+
+/** Waits for the runs that a change has added, and throws if one fails. @param {string} askedRevision @param {AbortSignal} signal */
+export async function runsEnded(askedRevision, signal) {
+  for (;;) {
+    signal.throwIfAborted();
+    const { runs } = await call('GET /v1/runs', { askedRevision });
+    const failed = runs.find((it) => it.state === 'RUN_STATE_FAILED');
+    if (failed) throw new Problem({ detail: `the ${failed.work} has failed: ${failed.text}`, status: 400 });
+    if (runs.every((it) => it.state === 'RUN_STATE_DONE')) return;
+    await sleep(300);
+  }
 }
 
 /**
@@ -99,6 +130,6 @@ export function requestId() {
 /** @param {string} base64 */
 export const toBytes = (base64) => Uint8Array.from(atob(base64), (letter) => letter.charCodeAt(0));
 /** @param {Uint8Array} bytes */
-export const toBase64 = (bytes) => btoa(String.fromCharCode(...bytes));
+export const toBase64 = (bytes) => btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(''));
 /** @param {number} ms @returns {Promise<void>} */
 export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));

@@ -1,22 +1,24 @@
-// The page of a container: its state and the reason, its history, figures and backups, its log, console and manifest.
+// The page of a container: its alarms, state and usage, its backups and snapshots, its log, console and manifest.
 
-import { containerActions } from './actions.js';
+import { containerActions, rareActions } from './actions.js';
+import { alarmsOf, stateOf } from './alarms.js';
 import { call } from './api.js';
-import { containerCards } from './backups.js';
-import { figures, usageHistory } from './charts.js';
+import { backupsCard, runsCard } from './backups.js';
+import { Usage } from './charts.js';
 import { h } from './dom.js';
 import { editor } from './editor.js';
 import { mayOperate } from './live.js';
 import { logs } from './logs.js';
 import { manifest } from './manifest.js';
-import { copies, withCopies } from './mirrors.js';
+import { copies } from './mirrors.js';
 import { objectPage } from './object.js';
-import { address, badge, card, facts, inodeBar, link, links, prose, quiet, table, timeline, volumeBar } from './parts.js';
+import { address, badge, buttons, card, facts, inodeBar, link, links, prose, quiet, table, timeline, volumeBar } from './parts.js';
+import { changeHealth, changeNetworks, changeResources } from './reconfigure.js';
 import { snapshotsCard } from './snapshots.js';
 import { terminal } from './terminal.js';
-import { bytes, containerState, cores, count, sentence, sorted, word } from './words.js';
+import { bytes, cores, count, sentence, sorted, word } from './words.js';
 /** @import { Children } from './dom.js' */
-/** @import { View } from './main.js' */
+/** @import { Route, View } from './main.js' */
 
 /** @type {Record<string, string>} Reason why a candidate lost, by the first field of its score that differs. */
 const LOST_BY = {
@@ -30,54 +32,71 @@ const LOST_BY = {
   'cpu-headroom-permille': 'It would have less CPU left.',
 };
 
+/** Kinds of the events that only lead up to another one, which tells the outcome. */
+const STEPS = ['container-starting', 'container-stop-ordered', 'container-stopping', 'container-ready', 'handover-ready', 'handoff-begun', 'job-begun', 'run-begun'];
+
 /** Carries a click on "Rescue shell" to the console. It is not part of the address, so that no link starts a rescue. */
 let isRescueAsked = false;
 
 /** @type {View} */
 export function containerPage(route) {
   const container = route.name;
-  const usage = usageHistory(route, { container });
+  const usage = new Usage(route, { container });
   let name = '';
-  const backups = containerCards(container, () => name);
+  const [runs, backups] = [runsCard((run) => run.container === name), backupsCard(container)];
   /** @type {Element | undefined} The log, which keeps itself current. */
   let log;
   const drawTerminal = route.tab === 'console' && terminal(container, route.signal, isRescueAsked);
   isRescueAsked = false;
   const rescue = () => ((isRescueAsked = true), (location.hash = `${address('containers', container)}/console`));
   const edit = editor(route);
-  return async () => {
-    const tab = mayOperate() || route.tab === 'manifest' ? route.tab : '';
+  return async (picture) => {
+    const tabs = mayOperate() ? ['backups', 'logs', 'console', 'manifest'] : ['backups', 'manifest'];
+    const tab = tabs.includes(route.tab) ? route.tab : '';
     const [{ container: it }, why, history] = await Promise.all([
       call('GET /v1/containers/{container}', { container }),
       !tab && call('GET /v1/containers/{container}:why', { container }),
-      !tab && call('GET /v1/events', { last: 30, filter: { container } }),
+      !tab && call('GET /v1/events', { last: 150, filter: { container } }),
+      picture,
     ]);
     if (!it?.spec) return '';
     name = it.spec.name;
     const head = {
-      state: withCopies(containerState(it.state, Boolean(it.unready)), it.mirror),
+      state: stateOf({ name, state: it.state, troubled: Boolean(it.unready) }, it.mirror),
+      alarms: alarmsOf(name),
       detail: [it.assignment && ['on ', link('nodes', it.assignment.node)], it.upkeep?.hold && [' ', badge(['on hold', 'warn'])],
         it.isInRescue && [' ', badge(['in rescue', 'warn'])], it.spec.protected && [' ', badge(['protected', 'idle'])]],
       actions: containerActions(it, drawTerminal ? undefined : rescue),
-      tabs: mayOperate() ? ['logs', 'console', 'manifest'] : ['manifest'],
+      tabs,
     };
+    if (tab === 'backups') return objectPage(route, head, [runs(), backups(), snapshotsCard(it, name)]);
     if (tab === 'logs') return objectPage(route, head, (log ??= logs(container, route.signal)));
     if (tab && drawTerminal) return objectPage(route, head, drawTerminal(it));
     if (!why || !history) return objectPage(route, head, mayOperate() ? edit(it, it.spec) : manifest(route, it.spec));
+    const changes = buttons([['Resources', true, () => changeResources(name)], ['Networks', true, () => changeNetworks(name)], ['Health checks', true, () => changeHealth(name)]]);
     return objectPage(route, head, h('div.columns', {},
-      h('div', {}, it.mirror && card('Copies', copies(it.mirror)), reason(why), figures(route, usage(), (it.runsAs ?? it.spec).resources),
-        backups.map((draw) => draw()), snapshotsCard(it, name), card('History', timeline(history.events))),
-      h('div', {}, card('Details', details(it, it.spec, usage()?.series[0]?.volume)),
-        Object.keys(it.spec.annotations).length > 0 && card('Annotations', facts(sorted(it.spec.annotations))))));
+      h('div', {}, reason(why), runs(), usage.card((it.runsAs ?? it.spec).resources), it.mirror && card('Copies', copies(it.mirror)),
+        why.decision && card('Placement', quiet(`The last decision (${why.decision.trigger}):`), choices(why.decision)), historyCard(route, history.events)),
+      h('div', {}, card('Details', details(it, it.spec, usage.history?.series[0]?.volume), changes && [h('small', {}, 'Change its'), changes]),
+        Object.keys(it.spec.annotations).length > 0 && card('Annotations', facts(sorted(it.spec.annotations))), mayOperate() && card('Manage', rareActions(it)))));
   };
 }
 
 /** @param {Api.WhyReply} why */
-function reason({ lines, decision, decisionLines }) {
+function reason({ lines, decisionLines }) {
   // The table says what these lines say.
   const told = lines.filter((line) => !decisionLines.includes(line));
-  return card('Why', told.map((line, at) => h(at ? 'p' : 'p.lead', {}, prose(sentence(line)))),
-    decision && [quiet(`The last placement decision (${decision.trigger}):`), choices(decision)]);
+  return card('Why', told.map((line, at) => h(at ? 'p' : 'p.lead', {}, prose(sentence(line)))));
+}
+
+/** @param {Route} route @param {Api.Event[]} events */
+function historyCard(route, events) {
+  const showsSteps = route.query.has('steps');
+  const isStep = (/** @type {Api.Event} */ { kind, detail }) =>
+    STEPS.includes(kind) || (kind === 'container-assigned' && detail !== 'failover') || (kind === 'container-closed' && detail !== '');
+  const toggle = h('input', { type: 'checkbox', checked: showsSteps, onchange: ({ target }) => route.set({ steps: target.checked ? 'all' : '' }) });
+  return h('section.card', { key: 'History' }, h('header.toolbar', {}, h('h2', {}, 'History'), h('label', {}, toggle, 'All steps')),
+    timeline(showsSteps ? events : events.filter((event) => !isStep(event)).slice(-20)));
 }
 
 /** @param {Api.Decision} decision */
@@ -106,6 +125,8 @@ function details(it, spec, volume) {
     ['Volume', volume && volumeBar(volume)],
     ['Inodes', volume && inodeBar(volume)],
     ['Addresses', it.addresses.map((one) => h('div', {}, `${one.address || 'pending'} in `, link('networks', one.network)))],
+    ['Health checks', spec.health?.probes.map(({ http, tcp, exec, ping }) =>
+      h('div', {}, http ? `HTTP ${http.port}${http.path}` : tcp ? `TCP ${tcp.port}` : exec ? h('code', {}, exec.command.join(' ')) : ping ? 'ping' : 'boot'))],
     ['Ports', spec.ports.map((port) => `${port.nodePort} → ${port.containerPort}`).join(', ')],
     ['Template', links('templates', [spec.template, ...spec.applicationTemplates])],
     ['Storage', link('storages', spec.storage)],

@@ -6,12 +6,12 @@
 /** @typedef {Tag | Element | string | number | false | null | undefined | Children} Child */
 /** @typedef {Child[]} Children */
 
-const SVG = new Set(['svg', 'path']);
 /** @type {WeakMap<Node, Tag>} The description that each element was last given. */
 const described = new WeakMap();
 
 /**
  * Describes an element. `tag` may have classes, as `a.chip.good`. The prop `key` identifies it among its siblings.
+ * A prop such as `.value` sets that property, which the user can change too.
  * @param {string} tag @param {Props} [props] @param {Children} children @returns {Tag}
  */
 export function h(tag, props = {}, ...children) {
@@ -67,12 +67,11 @@ function update(found, child) {
     if (found && found.nodeValue !== child) found.nodeValue = child;
     return found ?? new Text(child);
   }
-  const space = SVG.has(child.tag) ? 'http://www.w3.org/2000/svg' : 'http://www.w3.org/1999/xhtml';
-  const element = /** @type {HTMLElement} */ (found ?? document.createElementNS(space, child.tag));
+  const element = /** @type {HTMLElement} */ (found ?? document.createElement(child.tag));
   const before = described.get(element)?.props ?? {};
   for (const name in { ...before, ...child.props }) {
     const value = child.props[name];
-    if (value === before[name] || name === 'key') continue;
+    if (value === before[name] || name === 'key' || name.startsWith('.')) continue;
     if (name.startsWith('on')) Reflect.set(element, name, value);
     else if (name.startsWith('--')) element.style.setProperty(name, String(value ?? ''));
     else if (value === undefined || value === false) element.removeAttribute(name);
@@ -80,6 +79,11 @@ function update(found, child) {
   }
   described.set(element, child);
   if (child.children.length || element.firstChild) patch(element, child.children);
+  // The value of a select needs its options.
+  for (const name of ['value', 'checked']) {
+    const value = child.props[`.${name}`];
+    if (value !== undefined && Reflect.get(element, name) !== value) Reflect.set(element, name, value);
+  }
   return element;
 }
 

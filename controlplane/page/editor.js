@@ -1,19 +1,18 @@
 // The manifest of a container as an editor: it shows what a change would do, and then makes it.
 
-import { buttons } from './actions.js';
 import { call, requestId } from './api.js';
 import { h } from './dom.js';
 import { refresh } from './live.js';
 import { difference, saveButton, yaml } from './manifest.js';
-import { card, quiet, table, trouble } from './parts.js';
+import { buttons, card, quiet, table, trouble } from './parts.js';
 import { Dialog } from './plan.js';
 /** @import { Child } from './dom.js' */
 /** @import { Route } from './main.js' */
 
 /** Returns the only container in the text of a manifest.
- * @param {string} text @param {boolean} errorsAtFields Whether an error names its field instead of its line. */
-export async function readContainer(text, errorsAtFields = false) {
-  const { manifest } = await call('POST /v1/manifest:read', { text, errorsAtFields });
+ * @param {string} text */
+async function readContainer(text) {
+  const { manifest } = await call('POST /v1/manifest:read', { text });
   if (!manifest?.containers.length || Object.values(manifest).flat().length > 1) {
     throw new Error('The text must describe one container and nothing else. `quoratectl apply` accepts several objects.');
   }
@@ -48,7 +47,7 @@ async function plan(name, text, ifRevision, rebase, done) {
   dialog.show(quiet('Planning…'), false);
   try {
     const spec = await readContainer(text);
-    if (spec.name !== name) throw new Error('The name cannot be changed here. Use `quoratectl container rename`.');
+    if (spec.name !== name) throw new Error('The name cannot be changed here. Use "Rename" in the summary.');
     const { changes: [{ fields, problem, kind }] } = await call('POST /v1/manifest:plan', { manifest: { containers: [spec] } });
     if (problem) throw new Error([problem.field.replace(/^containers\[0\]\.?/, ''), problem.message, problem.hint].filter(Boolean).join(': '));
     if (kind === 'CHANGE_KIND_NONE' && !fields.length) return dialog.show(quiet('This changes nothing.'), false, 'Close');
@@ -78,7 +77,7 @@ async function plan(name, text, ifRevision, rebase, done) {
     const draw = (remark, isBusy) => dialog.show([table(['Setting', 'Before', 'After', 'When'], rows), choice, remark], !isBusy && confirm);
     const confirm = () => {
       draw(quiet('Sending…'), true);
-      apply().then(() => (dialog.signal.aborted || dialog.element.close(), done()), (problem) => draw(trouble(problem)));
+      apply().then(() => (dialog.close(), done()), (problem) => draw(trouble(problem)));
     };
     draw('');
   } catch (problem) {

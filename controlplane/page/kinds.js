@@ -1,19 +1,29 @@
 // The kinds of objects, as one table. An entry gives a kind its list, and its page unless it has one of its own.
 
-import { backupActions, groupActions } from './actions.js';
-import { call } from './api.js';
+import { backUp, groupActions, verify } from './actions.js';
+import { stateOf } from './alarms.js';
+import { all, call } from './api.js';
 import { h } from './dom.js';
+import { order } from './form.js';
+import { isAdmin } from './live.js';
 import { copies, degraded, mirrorTable, withCopies } from './mirrors.js';
-import { badge, inodeBar, link, links, memoryBar, prose, table, volumeBar } from './parts.js';
-import { bytes, containerState, count, memberState, nodeState, sentence, span, word } from './words.js';
+import { addNetwork } from './networks.js';
+import { badge, buttons, inodeBar, link, links, memoryBar, prose, table, volumeBar } from './parts.js';
+import { addStorage } from './storages.js';
+import { addTarget, changeSchedule, showPassword } from './targets.js';
+import { addTemplate } from './templates.js';
+import { bytes, count, memberState, nodeState, sentence, span, word } from './words.js';
 /** @import { Child } from './dom.js' */
 /** @import { Cluster } from './live.js' */
+/** @import { Offer } from './parts.js' */
 /** @import { Tone } from './words.js' */
 
 /**
  * @template T
  * @typedef {object} Kind
  * @property {string} one Name of one object.
+ * @property {string} [none] Stands in an empty list, and says what such an object is for.
+ * @property {() => unknown} [add] Opens the form with which an admin adds one.
  * @property {(cluster: Cluster) => Promise<T[]> | T[]} all
  * @property {(name: string) => Promise<T | undefined>} [get] Reads one object, if that says more than the list.
  * @property {(it: T, cluster: Cluster) => [string, Tone]} state
@@ -28,19 +38,10 @@ import { bytes, containerState, count, memberState, nodeState, sentence, span, w
 /** @template T @param {Kind<T>} kind */
 const kind = (kind) => kind;
 
-/** Returns the items of all pages.
- * @template {{page?: Api.PageReply}} R @template T
- * @param {(request: {page: Api.PageRequest}) => Promise<R>} ask @param {(reply: R) => T[]} items */
-export async function pages(ask, items) {
-  const all = [];
-  let token = '';
-  do {
-    const reply = await ask({ page: { size: 1000, token } });
-    all.push(...items(reply));
-    token = reply.page?.nextToken ?? '';
-  } while (token);
-  return all;
-}
+/** Offers to remove an object, and then opens the list.
+ * @param {string} kind @param {string} name @param {string} meaning @param {(requestId: string) => Promise<unknown>} send @returns {Offer} */
+const removal = (kind, name, meaning, send) => ['Remove', isAdmin(), () => order(`Remove ${KINDS[kind].one} ${name}`, meaning,
+  (requestId) => send(requestId).then(() => (location.hash = `#/${kind}`)), 'danger'), 'danger'];
 
 /** @param {number} nodes @param {string} fault @param {string} well @returns {[string, Tone]} */
 const unlessOn = (nodes, fault, well) => (nodes ? [`${fault} on ${count(nodes, 'node')}`, 'warn'] : [well, 'good']);
@@ -103,7 +104,8 @@ export const KINDS = {
   }),
   groups: kind({
     one: 'group',
-    all: () => pages((page) => call('GET /v1/groups', page), (reply) => reply.groups.flatMap((group) => named(group) ?? [])),
+    none: 'A group keeps containers on one node, and starts them in order. `quoratectl group add` creates one.',
+    all: async () => (await all('groups')).flatMap((group) => named(group) ?? []),
     get: async (group) => named((await call('GET /v1/groups/{group}', { group })).group),
     state: (/** @type {Api.Group} */ it) => toned(it.state),
     columns: { Node: (it) => link('nodes', it.node), 'Home node': (it) => link('nodes', it.home), Containers: (it) => it.members.length },
@@ -111,14 +113,15 @@ export const KINDS = {
     cards: ({ why, members }) => [
       ['Why', why.map((line) => h('p', {}, prose(sentence(line))))],
       ['Containers', table(['Name', 'State', 'Starts after', 'Note'],
-        members.map((it) => [link('containers', it.container), badge(containerState(it.state, false)), it.after, it.text && prose(it.text)]))],
+        members.map((it) => [link('containers', it.container), badge(stateOf({ name: it.container, state: it.state, troubled: false })), it.after, it.text && prose(it.text)]))],
     ],
     actions: groupActions,
     spec: (it) => ({ ...it.spec }),
   }),
   services: kind({
     one: 'service',
-    all: () => pages((page) => call('GET /v1/services', page), (reply) => reply.services),
+    none: 'A service spreads the connections to one address over several containers. `quoratectl service add` creates one.',
+    all: () => all('services'),
     get: async (service) => (await call('GET /v1/services/{service}', { service })).service,
     state: serviceState,
     columns: {
@@ -135,7 +138,8 @@ export const KINDS = {
   }),
   disks: kind({
     one: 'disk',
-    all: () => pages((page) => call('GET /v1/disks', page), (reply) => reply.disks),
+    none: 'A shared disk passes from one container to another. `quoratectl disk add` creates one.',
+    all: () => all('disks'),
     get: (disk) => call('GET /v1/disks/{disk}', { disk }).then((reply) => reply.disk && { ...reply.disk, usage: reply.usage }),
     state: (/** @type {Api.Disk} */ it) => withCopies([word(it.state), DISK_TONES[word(it.state)] ?? 'busy'], it.mirror),
     columns: { Holder: (it) => link('containers', it.holder), Location: (it) => it.device || link('storages', it.storage), Mode: (it) => word(it.mode) },
@@ -162,7 +166,9 @@ export const KINDS = {
   }),
   storages: kind({
     one: 'storage',
-    all: () => pages((page) => call('GET /v1/storages', page), (reply) => reply.storages),
+    none: 'Containers need a storage for their files.',
+    add: addStorage,
+    all: () => all('storages'),
     get: async (storage) => (await call('GET /v1/storages/{storage}', { storage })).storage,
     state: storageState,
     columns: {
@@ -188,24 +194,32 @@ export const KINDS = {
         [...findings].sort((one, other) => Number(one.usable) - Number(other.usable)).slice(0, 50)
           .map((it) => [link('nodes', it.node), bytes(it.bytesFree), bytes(it.bytesTotal), span(it.latencyMs), it.fault]))],
     ],
+    actions: ({ name: storage, containers }) => containers === '0' && buttons([removal('storages', storage, 'The files on it stay where they are.',
+      (requestId) => call('DELETE /v1/storages/{storage}', { requestId, storage }, 60_000))]),
     events: ['storage-registered', 'storage-marked', 'storage-lost', 'storage-back', 'san-key-revoked', 'san-key-gone',
       'san-reservation-lost', 'san-labels-read', 'san-path-lost', 'san-path-back'],
     spec: ({ name, directory, local, loop, mirror, rbd, san }) => ({ name, directory, local, loop, mirror, rbd, san }),
   }),
   networks: kind({
     one: 'network',
-    all: () => pages((page) => call('GET /v1/networks', page), (reply) => reply.networks),
+    none: 'Without a network, containers have no address.',
+    add: addNetwork,
+    all: () => all('networks'),
     state: (/** @type {Api.Network} */ it) => unlessOn(it.findings.filter((found) => found.fault).length, 'lost', 'usable'),
     columns: { Subnet: (it) => it.subnet, Bridge: (it) => it.bridge, 'Addresses in use': (it) => it.addresses },
     facts: (it) => [['Role', word(it.role)], ['Default', it.isDefault && 'for new containers'], ['Gateway', it.gateway], ['Pool', it.pool], ['Members', links('members', it.members)]],
     cards: ({ findings }) => [['Faults', table(['Node', 'Fault'],
       findings.filter((it) => it.fault).slice(0, 50).map((it) => [link('nodes', it.node), it.fault]))]],
+    actions: ({ name: network, addresses }) => addresses === '0' && buttons([removal('networks', network, 'The bridge on the nodes stays.',
+      (requestId) => call('DELETE /v1/networks/{network}', { requestId, network }))]),
     events: ['network-registered', 'network-lost', 'network-back'],
     spec: ({ registeredRevision, addresses, findings, members, isDefault, ...given }) => given,
   }),
   templates: kind({
     one: 'template',
-    all: () => pages((page) => call('GET /v1/templates', page), (reply) => reply.templates),
+    none: 'A container begins with the operating system of a template.',
+    add: addTemplate,
+    all: () => all('templates'),
     state: (/** @type {Api.Template} */ it) => unlessOn(it.missingOn.length + it.damagedOn.length, 'not usable', 'present'),
     columns: { Kind: (it) => word(it.kind), Version: (it) => it.version, Size: (it) => it.bytes !== '0' && bytes(it.bytes) },
     facts: (it) => [
@@ -215,11 +229,15 @@ export const KINDS = {
       ['Digest', it.digest],
       ['Command', it.command.join(' ')],
     ],
+    actions: ({ name: template }) => buttons([removal('templates', template, 'No new container can use it. That is refused while a container needs it.',
+      (requestId) => call('DELETE /v1/templates/{template}', { requestId, template }))]),
     events: ['template-registered', 'template-brought', 'template-not-brought'],
     spec: ({ registeredRevision, missingOn, damagedOn, unknownOn, ...given }) => given,
   }),
   backups: kind({
     one: 'backup target',
+    none: 'Nothing is backed up without a target.',
+    add: addTarget,
     all: async () => (await call('GET /v1/backupTargets')).targets,
     state: targetState,
     columns: {
@@ -235,7 +253,12 @@ export const KINDS = {
       ['Maximum pause', period(it?.pauseMaxMs)],
       ['Alarm after', period(it?.alarmAfterMs)],
     ],
-    actions: (it) => backupActions(it.name, it.covered + it.overdue > 0),
+    actions: (it) => buttons([
+      ['Back up now', !it.readOnly, () => backUp(it.name, [])], ['Verify', it.covered + it.overdue, () => verify(it.name, [])],
+      ['Schedule', isAdmin() && !it.readOnly, () => changeSchedule(it)], ['Password', isAdmin(), () => showPassword(it.name)],
+      removal('backups', it.name, 'Its backups stay where they are, but the cluster forgets its password. Without a copy of that, nobody can read them.',
+        (requestId) => call('DELETE /v1/backupTargets/{target}', { requestId, target: it.name })),
+    ]),
     events: ['backup-target-changed', 'backup-target-removed', 'backup-done', 'backup-failed', 'backup-missing', 'backup-verified', 'backup-verify-failed', 'run-interrupted', 'run-done', 'run-failed'],
     spec: ({ name, address, schedule }) => ({ name, address, schedule }),
   }),

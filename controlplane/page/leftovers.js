@@ -1,11 +1,11 @@
-// The files that deleted containers have left on a storage, and undeleting those containers.
+// The files that deleted containers have left on a storage, and undeleting or discarding them.
 
-import { buttons, order } from './actions.js';
 import { call } from './api.js';
 import { h } from './dom.js';
+import { form, order } from './form.js';
 import { PAGE_SIZE, offsetOf, pager } from './lists.js';
-import { lazily } from './live.js';
-import { address, card, prose, quiet, table, trouble } from './parts.js';
+import { isAdmin, lazily } from './live.js';
+import { address, buttons, card, quiet, table, trouble } from './parts.js';
 import { bytes, clock } from './words.js';
 /** @import { Route } from './main.js' */
 
@@ -14,7 +14,7 @@ const EVERY_MS = 30_000;
 
 /** Returns a function that draws the card. @param {Route} route */
 export function leftoversCard(route) {
-  let node = '';
+  let [node, discarded] = ['', 0];
   const read = () => call('GET /v1/storages/{storage}:leftovers', { storage: route.name, node }, 60_000);
   const latest = lazily(() => read().catch((/** @type {Error} */ problem) => problem), EVERY_MS);
   return (/** @type {Api.Storage} */ storage) => {
@@ -25,24 +25,33 @@ export function leftoversCard(route) {
     if (differsByNode && !node) return card('Leftovers', quiet('No node can read this storage.'));
     const choice = node && h('label', {}, 'On node', h('select', { onchange: ({ target }) => route.set({ node: target.value, from: '' }) },
       nodes.map((name) => h('option', { key: name, selected: name === node }, name))));
-    const reply = latest(`${node} ${storage.containers}`);
+    const reply = latest(`${node} ${storage.containers} ${discarded}`);
     if (!reply || reply instanceof Error) return card('Leftovers', choice, reply ? trouble(reply) : quiet('Loading…'));
     const disks = reply.removedDisks.map((it) => ({ ...it, name: 'Shared disk' }));
     const all = [...reply.leftovers, ...disks].toSorted((one, other) => Number(other.deletedUnixMs) - Number(one.deletedUnixMs));
-    const rows = all.slice(offsetOf(route), offsetOf(route) + PAGE_SIZE).map(row);
+    const rows = all.slice(offsetOf(route), offsetOf(route) + PAGE_SIZE).map((it) => row(it, storage.name, node, () => discarded++));
     return card('Leftovers', choice, table(['Name', 'Deleted', 'Account', 'Size', 'Actions'], rows, 'No deleted container has files here.'), pager(route, all.length),
-      all.length > 0 && quiet(reply.more && 'There are more. ', prose('`quoratectl storage discard` removes leftovers permanently.')));
+      reply.more && quiet('There are more.'));
   };
 }
 
-/** @param {Api.Leftover} it */
-function row(it) {
-  const undelete = () => order(`Undelete ${it.name}`, 'The container is restored with its files and snapshots, and stays stopped.', async (requestId, name) => {
-    await call('POST /v1/containers/{container}:undelete', { requestId, container: `@${it.container}`, name }, 20_000);
-    location.hash = address('containers', name || it.name);
-  }, (value, onchange) => h('label', {}, 'Name', h('input', { value, onchange, maxlength: 63 })), it.name);
+/** @param {Api.Leftover} it @param {string} storage @param {string} node @param {() => unknown} discarded */
+function row(it, storage, node, discarded) {
+  const undelete = () => form(`Undelete ${it.name}`, {
+    meaning: 'The container is restored with its files and snapshots, and stays stopped.',
+    values: { name: it.name },
+    fields: () => [{ key: 'name', label: 'Name', isRequired: true }],
+    async submit({ name }, job) {
+      await call('POST /v1/containers/{container}:undelete', { requestId: job.id(), container: `@${it.container}`, name }, 20_000);
+      job.go(address('containers', name));
+    },
+  });
+  const discard = () => order(`Discard ${it.name} (${it.container})`, 'Its files and snapshots are deleted for good. Only a backup can bring it back.', async (requestId) => {
+    const { leftovers } = await call('POST /v1/storages/{storage}:discard', { requestId, storage, node, containers: [it.container] }, 600_000).finally(discarded);
+    if (leftovers[0]?.fault) throw new Error(leftovers[0].fault);
+  }, 'danger');
   return [
     [it.name, ' ', h('span.quiet', {}, it.container)], it.deletedUnixMs !== '0' && h('time', {}, clock(it.deletedUnixMs)), it.deletedBy,
-    it.bytes !== '0' && bytes(it.bytes), it.canUndelete && buttons([['Undelete', true, undelete]]),
+    it.bytes !== '0' && bytes(it.bytes), buttons([['Undelete', it.canUndelete, undelete], ['Discard', isAdmin() && it.deletedUnixMs !== '0', discard, 'danger']]),
   ];
 }

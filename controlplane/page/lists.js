@@ -1,23 +1,25 @@
 // Lists of objects and of events, with a filter and in pages. Filter, order and page are part of the address.
 
-import { buttons } from './actions.js';
+import { alarmsOf, stateOf } from './alarms.js';
 import { call } from './api.js';
+import { Selection } from './bulk.js';
 import { create } from './create.js';
 import { h } from './dom.js';
-import { degradedCard, degradedOf, withCopies } from './mirrors.js';
-import { badge, inodeBar, link, prose, table, timeline, usedBar, volumeBar } from './parts.js';
-import { bytes, capital, containerState, cores, count, rate } from './words.js';
+import { isAdmin } from './live.js';
+import { degradedCard } from './mirrors.js';
+import { badge, buttons, inodeBar, link, prose, table, timeline, titled, usedBar, volumeBar } from './parts.js';
+import { bytes, capital, cores, count, rate } from './words.js';
 /** @import { Child } from './dom.js' */
 /** @import { Kind } from './kinds.js' */
 /** @import { Route, View } from './main.js' */
 
 export const PAGE_SIZE = 50;
 
-/** @type {Record<string, (it: Api.ContainerBrief) => Child>} */
+/** @type {Record<string, (it: Api.ContainerBrief, selection?: Selection) => Child>} */
 const COLUMNS = {
-  Name: (it) => link('containers', it.name),
-  State: (it) => [badge(withCopies(containerState(it.state, it.troubled), degradedOf(it.name))), it.onHold && [' ', badge(['on hold', 'warn'])],
-    it.text && h('small.fault', {}, prose(it.text))],
+  Name: (it, selection) => h('div.named', {}, selection?.boxes.get(it.name), link('containers', it.name)),
+  State: (it) => [badge(stateOf(it)), it.onHold && [' ', badge(['on hold', 'warn'])],
+    [it.text, alarmsOf(it.name)[0]?.title].map((text) => text && h('small.fault', {}, prose(text)))],
   Node: (it) => link('nodes', it.node),
   Address: (it) => it.address,
   CPU: (it) => it.usage && cores(it.usage.cpuMillis),
@@ -35,9 +37,9 @@ const ORDERS = {
 /** Returns the order and the page that the address asks for. @param {Route} route */
 export const searchOf = (route) => ({ sort: route.query.get('sort') ?? '', offset: offsetOf(route), size: PAGE_SIZE });
 
-/** @param {Route} route @param {Api.ContainerBrief[]} containers @param {string} empty */
-export const containerTable = (route, containers, empty, headings = Object.keys(COLUMNS)) =>
-  h('div.wide', {}, table(headings, containers.map((it) => headings.map((heading) => COLUMNS[heading](it))), empty,
+/** @param {Route} route @param {Api.ContainerBrief[]} containers @param {string} empty @param {Selection} [selection] */
+export const containerTable = (route, containers, empty, headings = Object.keys(COLUMNS), selection) =>
+  h('div.wide', {}, table(headings, containers.map((it) => headings.map((heading) => COLUMNS[heading](it, selection))), empty,
     { keys: ORDERS, order: searchOf(route).sort, set: (sort) => route.set({ sort, from: '' }) }));
 
 /** @param {Route} route */
@@ -60,21 +62,24 @@ export function listPage(route, detail, content, total, above, actions) {
   const onkeyup = (/** @type {KeyboardEvent} */ { key }) => key === 'ArrowDown' && /** @type {HTMLElement | null} */ (document.querySelector('td a'))?.focus();
   const props = { type: 'search', id: 'filter', placeholder: 'Filter', 'aria-label': `Filter ${route.kind}`, 'aria-keyshortcuts': '/' };
   return [
-    h('header.title', {}, h('div', {}, h('h1', {}, capital(route.kind)), h('p.quiet', {}, detail)), actions,
-      h('input', { ...props, value: route.query.get('filter') ?? '', oninput, onkeyup })),
+    titled(capital(route.kind), detail, actions, h('input', { ...props, value: route.query.get('filter') ?? '', oninput, onkeyup })),
     above,
     h('section.card', {}, content, pager(route, total)),
   ];
 }
 
 /** @type {View} */
-export const containerList = (route) => async () => {
-  const text = route.query.get('filter') ?? '';
-  const { containers, total } = await call('GET /v1/containers:search', { text, ...searchOf(route) });
-  const rows = containerTable(route, containers, text ? 'No name, node, template, state, address or annotation matches.' : 'No containers yet.');
-  return listPage(route, `${count(total, 'container')}${searchOf(route).sort ? '' : ', those with problems first'}`, rows, total, !text && degradedCard(),
-    buttons([['New container', true, create]]));
-};
+export function containerList(route) {
+  const selection = new Selection();
+  return async (picture) => {
+    const text = route.query.get('filter') ?? '';
+    const [{ containers, total }] = await Promise.all([call('GET /v1/containers:search', { text, ...searchOf(route) }), picture]);
+    const empty = text ? 'No name, node, template, state, address or annotation matches.' : 'No containers yet.';
+    const content = [selection.bar(containers.map((it) => it.name)), containerTable(route, containers, empty, undefined, selection)];
+    return listPage(route, `${count(total, 'container')}${searchOf(route).sort ? '' : ', those with problems first'}`, content, total, !text && degradedCard(),
+      buttons([['New container', true, create]]));
+  };
+}
 
 /** @param {Kind<any>} kind @returns {View} */
 export const objectList = (kind) => (route) => async (picture) => {
@@ -85,7 +90,8 @@ export const objectList = (kind) => (route) => async (picture) => {
   const shown = all.sort((one, other) => rank(other) - rank(one)).slice(offsetOf(route), offsetOf(route) + PAGE_SIZE);
   const columns = Object.values(kind.columns);
   const rows = shown.map((it) => [link(route.kind, it.name), badge(kind.state(it, cluster)), ...columns.map((cell) => cell(it))]);
-  return listPage(route, count(all.length, kind.one), table(['Name', 'State', ...Object.keys(kind.columns)], rows), all.length);
+  return listPage(route, count(all.length, kind.one), table(['Name', 'State', ...Object.keys(kind.columns)], rows, text ? 'No name or state matches.' : kind.none),
+    all.length, '', kind.add && buttons([[`Add a ${kind.one}`, isAdmin(), kind.add]]));
 };
 
 /** @type {View} */

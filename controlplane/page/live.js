@@ -16,6 +16,7 @@ export const live = {
 };
 
 export const mayOperate = () => /OPERATOR|ADMIN/.test(live.caller?.role ?? '');
+export const isAdmin = () => live.caller?.role === 'ACCOUNT_ROLE_ADMIN';
 
 /** Shortest time between two rounds, and the longest while the page is visible and while it is hidden. */
 const PAUSE_MS = { least: 100, visible: 1000, hidden: 10_000 };

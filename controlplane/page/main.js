@@ -2,7 +2,6 @@
 
 import { Problem, call, useToken } from './api.js';
 import { byId, h, patch } from './dom.js';
-import { KINDS } from './kinds.js';
 import { follow, live, read } from './live.js';
 import { logIn, logOut } from './login.js';
 import { overview } from './overview.js';
@@ -23,18 +22,28 @@ import { capital, clock, word } from './words.js';
  */
 /** @typedef {(route: Route) => (picture: Promise<Cluster>) => Promise<Child>} View Opens a view, and returns what draws it. */
 
-const SECTIONS = ['', 'containers', 'nodes', 'operations', 'events', ...Object.keys(KINDS).filter((kind) => kind !== 'nodes')];
+/** The views of each section, daily things first. */
+const SECTIONS = {
+  Overview: [''],
+  Containers: ['containers', 'groups', 'services', 'templates'],
+  Backups: ['backups'],
+  Cluster: ['nodes', 'members', 'storages', 'disks', 'networks'],
+  Activity: ['operations', 'events'],
+  Settings: ['notifications', 'accounts'],
+};
 
 /** Views that the overview does not need. They are fetched after it, so that they still open when this member has died. */
 const LATER = {
+  accounts: () => import('./accounts.js'),
   backups: () => import('./backups.js'),
   container: () => import('./container.js'),
+  kinds: () => import('./kinds.js'),
   lists: () => import('./lists.js'),
   node: () => import('./node.js'),
+  notifications: () => import('./notifications.js'),
   object: () => import('./object.js'),
   operations: () => import('./operations.js'),
 };
-setTimeout(() => Object.values(LATER).forEach((load) => load().catch(() => {})), 500);
 
 let leaving = new AbortController();
 let { route, view } = open();
@@ -69,8 +78,11 @@ function viewOf({ kind, name }) {
   if (kind === 'storages' && name) return loaded(LATER.backups().then((it) => it.storagePage));
   if (kind === 'operations') return loaded(LATER.operations().then((it) => it.operationList));
   if (kind === 'events') return loaded(LATER.lists().then((it) => it.eventList));
-  if (!Object.hasOwn(KINDS, kind)) return overview;
-  return loaded(name ? LATER.object().then((it) => it.genericPage(KINDS[kind])) : LATER.lists().then((it) => it.objectList(KINDS[kind])));
+  if (kind === 'notifications') return loaded(LATER.notifications().then((it) => it.notificationList));
+  if (kind === 'accounts') return loaded(LATER.accounts().then((it) => it.accountList));
+  if (!kind || !Object.values(SECTIONS).flat().includes(kind)) return overview;
+  const viewOfKind = name ? LATER.object().then((it) => it.genericPage) : LATER.lists().then((it) => it.objectList);
+  return loaded(Promise.all([viewOfKind, LATER.kinds()]).then(([open, { KINDS }]) => open(KINDS[kind])));
 }
 
 /** Returns a view that waits for its code. @param {Promise<View>} loading @returns {View} */
@@ -92,6 +104,7 @@ async function drawView(waits = !live.cluster) {
   });
   const [content] = await Promise.all([drawn, picture.catch(() => {})]);
   if (shown !== route || number < drawings.shown || needsLogin()) return;
+  if (!drawings.shown) setTimeout(() => Object.values(LATER).forEach((load) => load().catch(() => {})), 200);
   drawings.shown = number;
   drawFrame();
   if (content === undefined) return;
@@ -120,9 +133,10 @@ function drawFrame() {
   const name = cluster?.status.clusterName || 'Quorate';
   document.title = `${tone === 'good' ? '' : `${headline} · `}${route.name && `${route.name} · `}${name}`;
   document.body.classList.toggle('outdated', Boolean(problem && cluster));
-  const section = (/** @type {string} */ kind) => h('a', { href: `#/${kind}`, 'aria-current': route.kind === kind && 'page' }, capital(kind || 'overview'));
+  const siblings = Object.values(SECTIONS).find((kinds) => kinds.includes(route.kind)) ?? SECTIONS.Overview;
   patch(byId('name'), name);
-  patch(byId('sections'), SECTIONS.map(section));
+  patch(byId('sections'), Object.entries(SECTIONS).map(([label, kinds]) => h('a', { href: `#/${kinds[0]}`, 'aria-current': kinds === siblings && 'true' }, label)));
+  patch(byId('views'), siblings.length > 1 && siblings.map((kind) => h('a', { href: `#/${kind}`, 'aria-current': route.kind === kind && 'page' }, capital(kind))));
   patch(byId('verdict'), h(`a.${tone}`, { href: '#/' }, mark(tone), h('span', {}, shortHeadline || headline)));
   const onclick = () => logOut().catch((error) => alert(`You are still logged in: ${error.message}`));
   patch(byId('account'), caller?.account && [h('span', { title: word(caller.role) }, caller.account), h('button', { onclick }, 'Log out')]);
@@ -175,7 +189,7 @@ for (;;) {
   route.hasEdits = undefined;
   useToken('');
   /** @type {HTMLDialogElement} */ (byId('dialog')).close();
-  for (const id of ['sections', 'verdict', 'account', 'banner']) patch(byId(id), '');
+  for (const id of ['sections', 'views', 'verdict', 'account', 'banner']) patch(byId(id), '');
   document.body.classList.remove('outdated');
   await logIn(/** @type {Problem} */ (live.problem));
   Object.assign(live, { caller: undefined, cluster: undefined, problem: undefined });

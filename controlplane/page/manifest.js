@@ -73,8 +73,8 @@ function item(value) {
   return inner.length ? inner.map((line, at) => `${at ? ' ' : '-'} ${line}`) : ['- {}'];
 }
 
-/** @param {string} key @param {unknown} value */
-function scalar(key, value) {
+/** Returns a value as a manifest has it; empty if it is unset. @param {string} key @param {unknown} value */
+export function scalar(key, value) {
   const isAmount = /(Bytes|Ms|Millis|^bytes)$/.test(key);
   if (value === 0 || (isAmount && value === '0')) return ZERO_COUNTS.includes(key) ? (isAmount ? '0s' : '0') : '';
   if (typeof value !== 'string' || !value) return value ? String(value) : '';

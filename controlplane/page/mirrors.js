@@ -8,7 +8,7 @@ import { clock, count, sentence } from './words.js';
 /** @import { Tone } from './words.js' */
 
 /** The alarms of a volume that lacks a copy. */
-const COPY_ALARMS = ['mirror-degraded', 'mirror-unusable'];
+export const COPY_ALARMS = ['mirror-degraded', 'mirror-unusable'];
 
 const troubled = lazily(async () => {
   const { storages } = await call('GET /v1/storages', { page: { size: 1000 } });

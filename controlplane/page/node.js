@@ -2,7 +2,7 @@
 
 import { nodeActions } from './actions.js';
 import { call } from './api.js';
-import { figures, usageHistory } from './charts.js';
+import { Usage } from './charts.js';
 import { h } from './dom.js';
 import { containerTable, pager, searchOf } from './lists.js';
 import { manifest } from './manifest.js';
@@ -14,7 +14,7 @@ import { cores, count, nodeState, sentence, sorted, span, word } from './words.j
 /** @type {View} */
 export function nodePage(route) {
   const node = route.name;
-  const usage = usageHistory(route, { node });
+  const usage = new Usage(route, { node });
   return async (picture) => {
     const [{ node: it }, { containers, total }, { events }, cluster] = await Promise.all([
       call('GET /v1/nodes/{node}', { node }),
@@ -29,7 +29,7 @@ export function nodePage(route) {
     return objectPage(route, head, h('div.columns', {},
       h('div', {}, why.length > 0 && card('Why', why.map((line) => h('p', {}, line))),
         card('Containers', containerTable(route, containers, 'None.', ['Name', 'State', 'CPU', 'Memory', 'Network', 'Volume']), pager(route, total)),
-        figures(route, usage(), it.report?.machine?.total), card('History', timeline(events))),
+        usage.card(it.report?.machine?.total), card('History', timeline(events))),
       h('div', {}, card('Details', details(it)))));
   };
 }

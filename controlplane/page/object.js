@@ -1,9 +1,12 @@
 // The frame of the page of any object, and the page of those that `kinds.js` describes.
 
+import { findingList } from './alarms.js';
 import { Problem, call } from './api.js';
 import { h } from './dom.js';
+import { live } from './live.js';
 import { manifest } from './manifest.js';
 import { address, badge, card, facts, timeline } from './parts.js';
+import { remedies } from './remedies.js';
 import { capital } from './words.js';
 /** @import { Child } from './dom.js' */
 /** @import { Kind } from './kinds.js' */
@@ -13,10 +16,12 @@ import { capital } from './words.js';
 
 /**
  * @param {Route} route
- * @param {{state: [string, Tone], detail?: Child, actions?: Child, tabs: string[]}} head
+ * @param {{state: [string, Tone], detail?: Child, actions?: Child, tabs: string[], alarms?: Api.VerdictFinding[]}} head
+ *   Without `alarms`, it shows those that name this object.
  * @param {Child} content
  */
-export function objectPage(route, { state, detail, actions, tabs }, content) {
+export function objectPage(route, { state, detail, actions, tabs, alarms }, content) {
+  alarms ??= live.cluster?.verdict.findings.filter((it) => it.alarm && it.kind === route.kind && it.name === route.name) ?? [];
   const tab = (/** @type {string} */ name) => h('a', {
     href: `${address(route.kind, route.name)}${name && `/${name}`}`, 'aria-current': route.tab === name && 'page',
   }, capital(name || 'summary'));
@@ -25,7 +30,8 @@ export function objectPage(route, { state, detail, actions, tabs }, content) {
       h('div', {}, h('a.quiet', { href: `#/${route.kind}` }, capital(route.kind)),
         h('div.named', {}, h('h1', {}, route.name), badge(state), h('span.quiet', {}, detail))),
       actions),
-    tabs.length > 0 && h('nav.tabs', { 'aria-label': 'Sections' }, ['', ...tabs].map(tab)),
+    findingList(alarms, remedies),
+    tabs.length > 0 && h('nav.tabs', { 'aria-label': `Tabs of ${route.name}` }, ['', ...tabs].map(tab)),
     content,
   ];
 }

@@ -1,10 +1,10 @@
 // The list of long work: operations that are under way, then those that have ended.
 
-import { buttons, order } from './actions.js';
 import { call } from './api.js';
 import { h } from './dom.js';
+import { order } from './form.js';
 import { PAGE_SIZE, listPage, offsetOf } from './lists.js';
-import { badge, link, prose, table } from './parts.js';
+import { badge, buttons, link, prose, table } from './parts.js';
 import { capital, clock, word } from './words.js';
 /** @import { View } from './main.js' */
 /** @import { Tone } from './words.js' */
@@ -25,7 +25,7 @@ export const operationList = (route) => async () => {
 /** @param {Api.Operation} it */
 function row(it) {
   const cancel = () => order(`Cancel ${it.id}`, `${capital(it.work)}. If you cancel, ${it.onCancel}.`,
-    (requestId) => call('POST /v1/operations/{operation}:cancel', { requestId, operation: it.id }));
+    (requestId) => call('POST /v1/operations/{operation}:cancel', { requestId, operation: it.id }), 'danger');
   return [
     [capital(it.work), h('small.fault', {}, it.id, it.text && [': ', prose(it.text)])],
     [badge([word(it.state), TONES[word(it.state)] ?? 'idle']), it.percent !== undefined && h('small', {}, `${it.percent} %`)],

@@ -1,12 +1,12 @@
 // The first view: the verdict, what is wrong, the nodes with their containers, and what the next failure would do.
 
+import { findingList, stateOf } from './alarms.js';
 import { call } from './api.js';
 import { h } from './dom.js';
-import { lazily, live } from './live.js';
-import { degradedCard, degradedOf, withCopies } from './mirrors.js';
+import { lazily, live, mayOperate, refresh } from './live.js';
+import { degradedCard } from './mirrors.js';
 import { address, badge, card, link, mark, memoryBar, prose, quiet, timeline } from './parts.js';
-import { shutdownActions } from './shutdown.js';
-import { bytes, capital, containerState, count, memberState, nodeState, sentence, some } from './words.js';
+import { bytes, capital, count, memberState, nodeState, some } from './words.js';
 /** @import { Cluster } from './live.js' */
 /** @import { View } from './main.js' */
 /** @import { Tone } from './words.js' */
@@ -14,40 +14,46 @@ import { bytes, capital, containerState, count, memberState, nodeState, sentence
 /** Maximum number of nodes that get a card. With more, all are tiles, and only those that stand out get a card too. */
 const CARDS_MAX = 48;
 
+/** @type {(typeof import('./remedies.js') & typeof import('./setup.js') & typeof import('./shutdown.js')) | undefined} */
+let controls;
+/** Fetches the code of the buttons. The first drawing does not wait for it. */
+const loadControls = () => Promise.all([import('./remedies.js'), import('./setup.js'), import('./shutdown.js')])
+  .then((modules) => ((controls = Object.assign({}, ...modules)), refresh()), () => {});
+
 /** @type {View} */
 export function overview() {
   /** @type {Api.CapacityReply | undefined} The rehearsal costs the leader time, so it is repeated only after a change. */
   let known;
   const rehearse = async () => (known?.revision === live.cluster?.revision ? known : (known = await call('GET /v1/cluster/capacity', {}, 60_000)));
   const capacity = lazily(rehearse, 1000);
+  /** @type {(() => import('./dom.js').Child) | undefined} */
+  let setup;
   return async (picture) => {
     const recent = call('GET /v1/events', { last: 10 }).catch(() => undefined);
     const cluster = await picture;
     const { tone, headline, detail, findings } = cluster.verdict;
-    const actions = shutdownActions(cluster);
+    const events = (await recent)?.events ?? [];
+    if (!controls && mayOperate()) requestAnimationFrame(() => setTimeout(loadControls));
+    setup ??= controls?.setupCard();
+    const [steps, isNew] = [setup?.(), !cluster.nodes.some((node) => node.containerCount)];
+    const actions = controls?.shutdownActions(cluster);
     return [
       h(`section.verdict.${tone}`, {},
         h('header', {}, mark(tone), h('div', {}, h('h1', {}, headline), h('p', {}, detail))),
-        findings.length > 0 && h('ul.findings', { 'aria-label': 'What is wrong' }, findings.slice(0, 20).map(finding))),
+        findingList(findings, controls?.remedies)),
       h('div.columns', {},
-        h('div', {}, nodes(cluster), degradedCard(),
-          card('Latest events', timeline((await recent)?.events ?? []), h('a.more', { href: '#/events' }, 'All events'))),
+        h('div', {}, isNew && steps, nodes(cluster), !isNew && steps, degradedCard(),
+          card('Latest events', timeline(events), h('a.more', { href: '#/events' }, 'All events'))),
         h('div', {}, nextNodeLoss(cluster, capacity()), nextMemberLoss(cluster), actions && card('The whole cluster', actions))),
     ];
   };
-}
-
-/** @param {Api.VerdictFinding} finding */
-function finding({ tone, title, text, kind, name }) {
-  const href = kind && (name ? address(kind, name) : `#/${kind}`);
-  return h('li', { key: title }, mark(tone), h('div', {}, h('b', {}, href ? h('a', { href }, prose(title)) : prose(title)), h('p', {}, prose(sentence(text)))));
 }
 
 /** @param {Cluster} cluster */
 function nodes({ nodes: all, troubled }) {
   if (!all.length) return card('Nodes', quiet(prose('No machine has joined yet. `quoratectl cluster join-token` prints a token for one.')));
   const homeless = troubled.filter((container) => !container.node);
-  const waiting = homeless.length > 0 && h('article.node.waiting', { key: '' }, h('h3', {}, 'Without a node'), h('ul.chips', {}, homeless.slice(0, 24).map(chip)));
+  const waiting = homeless.length > 0 && h('article.node.waiting', { key: '' }, h('h2', {}, 'Without a node'), h('ul.chips', {}, homeless.slice(0, 24).map(chip)));
   if (all.length <= CARDS_MAX) return h('section.nodes', { 'aria-label': 'Nodes' }, all.map(nodeCard), waiting);
   const notable = all.filter((node) => !/^(up|standby)$/.test(nodeState(node)[0]));
   notable.sort((one, other) => Number(nodeState(other)[1] === 'bad') - Number(nodeState(one)[1] === 'bad'));
@@ -69,15 +75,15 @@ function nodeCard(node) {
   const state = nodeState(node);
   const unused = state[0] === 'standby' ? 'Takes over when the others are full.' : 'No containers.';
   return h(`article.node.${look(node)}`, { key: node.name, 'aria-label': node.name },
-    h('header', {}, h('h3', {}, link('nodes', node.name)), badge(state)),
+    h('header', {}, h('h2', {}, link('nodes', node.name)), badge(state)),
     node.containerCount ? h('ul.chips', {}, node.containers.map(chip),
       more > 0 && h('li', {}, h('a.more', { href: address('nodes', node.name) }, count(more, node.containers.length ? 'more container' : 'container')))) : quiet(unused),
     memoryBar(node.memoryAssignedBytes, node.memoryBytes));
 }
 
 /** @param {Api.ContainerBrief} container */
-function chip({ name, state, troubled, node }) {
-  const [text, tone] = withCopies(containerState(state, troubled), degradedOf(name));
+function chip(container) {
+  const [{ name, node }, [text, tone]] = [container, stateOf(container)];
   const props = { href: address('containers', name), title: text, 'aria-label': `${name}, ${text}`, 'data-flies': name, 'data-on': node };
   return h('li', { key: name }, h(`a.chip.${tone}`, props, mark(tone), name));
 }

@@ -2,6 +2,7 @@
 
 import { Problem } from './api.js';
 import { h } from './dom.js';
+import { live, mayOperate } from './live.js';
 import { bytes, capital, clock, eventTone } from './words.js';
 /** @import { Child, Children } from './dom.js' */
 /** @import { Tone } from './words.js' */
@@ -21,6 +22,19 @@ export const quiet = (...text) => h('p.quiet', {}, text);
 /** @param {string} title @param {Children} content */
 export const card = (title, ...content) => h('section.card', { key: title }, h('h2', {}, title), content);
 
+/** Shows the head of a view. @param {string} title @param {string} [detail] @param {Children} controls */
+export const titled = (title, detail, ...controls) => h('header.title', {}, h('div', {}, h('h1', {}, title), detail && quiet(detail)), controls);
+
+/** @typedef {[string, unknown, () => unknown, ('danger' | 'primary')?]} Offer Label, condition, effect and look of a button. */
+
+/** Shows the offers whose condition holds, unless the account may only read. @param {Offer[]} offers */
+export function buttons(offers) {
+  const button = (/** @type {Offer} */ [label, , onclick, look]) =>
+    h(`button.${look ?? ''}`, { key: label, type: 'button', onclick, disabled: Boolean(live.problem || live.cluster?.noMajority) }, label);
+  const offered = offers.filter(([, fits]) => fits);
+  return mayOperate() && offered.length > 0 && h('div.buttons', { role: 'group', 'aria-label': 'Actions' }, offered.map(button));
+}
+
 /** Shows a text of the API, with its commands set off. @param {string} text */
 export const prose = (text) => text.split('`').map((part, at) => (at % 2 ? h('code', {}, part) : part));
 
@@ -31,12 +45,13 @@ export function trouble(error) {
   return h('p.note.bad', { role: 'alert' }, prose(capital(text)), hint && h('small', {}, prose(capital(hint))));
 }
 
-/** @param {number} share From 0 to 1. @param {string} text */
-const meter = (share, text) => h('div.meter', {}, h('span.bar', { '--share': (Number.isFinite(share) ? share : 0).toFixed(3) }), h('small', {}, text));
+/** @param {number} share From 0 to 1. @param {string} text @param {Tone} tone */
+const meter = (share, text, tone = share > 0.99 ? 'bad' : share >= 0.9 ? 'warn' : 'busy') =>
+  h('div.meter', {}, h(`span.bar.${tone}`, { '--share': (Number.isFinite(share) ? share : 0).toFixed(3) }), h('small', {}, text));
 
 /** Shows how much memory is promised to containers, which is not what they use.
  * @param {string | undefined} part @param {string | undefined} whole */
-export const memoryBar = (part, whole) => meter(Number(part) / Number(whole), `${bytes(part)} of ${bytes(whole)} assigned`);
+export const memoryBar = (part, whole) => meter(Number(part) / Number(whole), `${bytes(part)} of ${bytes(whole)} assigned`, 'busy');
 
 /** @param {string} used @param {string} limit */
 export const usedBar = (used, limit) => meter(Number(used) / Number(limit), `${bytes(used)} of ${bytes(limit)}`);
@@ -65,7 +80,7 @@ export function facts(rows) {
 /** Shows rows; empty columns are left out.
  * @param {string[]} headings @param {Children[]} rows @param {string} [empty] @param {Sorting} [sorting] */
 export function table(headings, rows, empty = 'None.', sorting) {
-  if (!rows.length) return quiet(empty);
+  if (!rows.length) return quiet(prose(empty));
   const heads = headings.map((label) => heading(label, sorting));
   const used = [...headings.keys()].filter((at) => heads[at].props['aria-sort'] || rows.some((cells) => cells[at] || cells[at] === 0));
   const row = (/** @type {Children} */ cells) => h('tr', {}, used.map((at) => h('td', { 'data-label': headings[at] }, cells[at])));

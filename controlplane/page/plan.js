@@ -11,28 +11,52 @@ import { bytes, capital, containerState, cores, sentence, span, word } from './w
 const SHOWN = 100;
 const ASKED = 12;
 
+/** Belongs to the dialog that was opened last. */
+let closing = new AbortController();
+
 export class Dialog {
-  /** @param {string} title Also the label of the button that confirms, so that it names the object. */
-  constructor(title) {
+  /** Gives the button that confirms a warning colour, and lets nothing but that button confirm. */
+  isDestructive = false;
+
+  /** @param {string} title Also the label of the button that confirms, so that it names the object.
+   * @param {'plan' | 'form'} kind A screen reader reads each change of a plan aloud. */
+  constructor(title, kind = 'plan') {
     this.title = title;
+    this.kind = kind;
     this.element = /** @type {HTMLDialogElement} */ (byId('dialog'));
-    const closing = new AbortController();
-    this.signal = closing.signal;
-    this.element.addEventListener('close', () => closing.abort(), { once: true });
-    addEventListener('hashchange', () => this.element.close(), { signal: this.signal });
+    closing.abort();
+    const { signal } = (closing = new AbortController());
+    this.signal = signal;
+    // The event of the dialog before this one may still be on its way.
+    this.element.addEventListener('close', () => this.element.open || closing.abort(), { signal });
+    addEventListener('hashchange', () => this.close(), { signal });
     patch(this.element, '');
   }
 
   /** @param {Child} content @param {false | (() => unknown)} confirm */
   show(content, confirm, leave = 'Cancel') {
     if (this.signal.aborted) return;
-    patch(this.element, [h('h2', { id: 'dialog-title' }, this.title), h('div.content', { 'aria-live': 'polite' }, content), h('div.buttons', {},
-      // Enter alone never changes anything.
-      h('button', { autofocus: true, onclick: () => this.element.close() }, leave),
-      confirm && h('button.primary', { onclick: confirm }, this.title))]);
+    const onsubmit = (/** @type {Event} */ event) => (event.preventDefault(), confirm && !this.isDestructive && confirm());
+    patch(this.element, h('form', { onsubmit }, h('h2', { id: 'dialog-title' }, this.title),
+      h('div.content', { 'aria-live': this.kind === 'plan' && 'polite', tabindex: this.kind === 'plan' && 0 }, content), h('div.buttons', {},
+        // Outside a field, Enter alone never changes anything.
+        h('button', { type: 'button', autofocus: true, onclick: () => this.close() }, leave),
+        confirm && (this.isDestructive ? h('button.primary.danger', { type: 'button', onclick: confirm }, this.title) : h('button.primary', {}, this.title)))));
     if (!this.element.open) this.element.showModal();
-    else if (!this.element.contains(document.activeElement)) this.element.querySelector('button')?.focus();
-    this.element.querySelector('[role=alert]')?.scrollIntoView({ block: 'nearest' });
+    else if (!this.element.contains(document.activeElement)) this.focus('[autofocus]');
+    if (this.kind === 'plan') this.element.querySelector('[role=alert]')?.scrollIntoView({ block: 'nearest' });
+  }
+
+  /** Gives the focus to the first element that one of `selectors` finds. @param {string[]} selectors */
+  focus(...selectors) {
+    const found = selectors.map((selector) => this.element.querySelector(selector)).find(Boolean);
+    if (this.signal.aborted || !(found instanceof HTMLElement)) return;
+    if (found.tabIndex < 0) found.tabIndex = -1;
+    found.focus();
+  }
+
+  close() {
+    if (!this.signal.aborted) this.element.close();
   }
 }
 

@@ -1,11 +1,10 @@
 // The snapshots of a container: taking, restoring and removing them.
 
-import { buttons, order } from './actions.js';
 import { call } from './api.js';
 import { smearedBadge } from './backups.js';
-import { h } from './dom.js';
+import { form, order } from './form.js';
 import { mayOperate } from './live.js';
-import { card, quiet, table } from './parts.js';
+import { buttons, card, quiet, table } from './parts.js';
 import { bytes, clock } from './words.js';
 
 /** @param {Api.ReplacedFiles} files */
@@ -16,21 +15,23 @@ const described = ({ path, unconfirmed, expiresUnixMs }) =>
 export function snapshotsCard(it, called) {
   const [container, isStopped, isProtected] = [`@${it.id}`, it.state === 'CONTAINER_STATE_STOPPED', it.spec?.protected];
   const obstacle = isProtected ? 'Unprotect the container to restore one.' : !isStopped && 'Stop the container to restore all its files.';
-  const take = () => order(`Take a snapshot of ${called}`, 'A running container is paused briefly. The snapshot is stored on the same storage.',
-    (requestId, name) => call('POST /v1/containers/{container}:takeSnapshot', { requestId, container, name, live: true }),
-    (value, onchange) => h('label', {}, 'Name', h('input', { value, onchange, maxlength: 63 })),
-    `at-${new Date().toISOString().slice(0, 19).replace(/\D/g, '-')}`);
+  const take = () => form(`Take a snapshot of ${called}`, {
+    meaning: 'A running container is paused briefly. The snapshot is stored on the same storage.',
+    values: { name: `at-${new Date().toISOString().slice(0, 19).replace(/\D/g, '-')}` },
+    fields: () => [{ key: 'name', label: 'Name', isRequired: true }],
+    submit: async ({ name }, job) => void (await call('POST /v1/containers/{container}:takeSnapshot', { requestId: job.id(), container, name, live: true })),
+  });
   const row = (/** @type {Api.Snapshot} */ { name, smeared, replaced, takenUnixMs, bytes: size }) => [
     [name, smeared && [' ', smearedBadge()], replaced && quiet(described(replaced))], clock(takenUnixMs),
     replaced?.unconfirmed ? 'unknown' : bytes(size),
     buttons([
       ['Restore', !isProtected && (isStopped || replaced?.path), () => order(`Restore ${called} to ${name}`,
         `${replaced?.path ? `${replaced.path} is` : 'Its files are'} replaced, and kept as another snapshot for three days.`,
-        (requestId) => call('POST /v1/containers/{container}:restoreSnapshot', { requestId, container, name }))],
+        (requestId) => call('POST /v1/containers/{container}:restoreSnapshot', { requestId, container, name }), 'danger'), 'danger'],
       ['Remove', true, () => order(`Remove snapshot ${name}`, 'This cannot be undone.',
-        (requestId) => call('POST /v1/containers/{container}:removeSnapshot', { requestId, container, name, live: true }))],
+        (requestId) => call('POST /v1/containers/{container}:removeSnapshot', { requestId, container, name, live: true }), 'danger'), 'danger'],
     ]),
   ];
-  return (mayOperate() || it.snapshots.length > 0) && card('Snapshots', table(['Name', 'Taken', 'Size', 'Actions'], it.snapshots.map(row)),
+  return card('Snapshots', table(['Name', 'Taken', 'Size', 'Actions'], it.snapshots.map(row), 'It has no snapshot.'),
     mayOperate() && it.snapshots.length > 0 && obstacle && quiet(obstacle), buttons([['Take a snapshot', true, take]]));
 }

@@ -1,16 +1,14 @@
 // Makes, watches, cancels and verifies backups on the page, with a directory as the target. The tests follow one another.
 
 import assert from 'node:assert/strict';
-import { spawnSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, afterEach, before, describe, test } from 'node:test';
-import { PracticeCluster, launch, notRun, runsSystems, visit } from './support.js';
+import { PracticeCluster, launch, notRun, savesSystems, submit, visit } from './support.js';
 /** @import { Browser, Page } from 'playwright-core' */
 
 const MARKUP = '<b/id=injected>';
-const hasRestic = /^restic (?!0\.1[0-6]\.)/.test(spawnSync('restic', ['version'], { encoding: 'utf8' }).stdout ?? '');
-const skip = !(runsSystems && hasRestic) && notRun('backups in the web UI', 'it needs root, crun, busybox and restic 0.17');
+const skip = !savesSystems && notRun('backups in the web UI', 'it needs root, crun, busybox and restic 0.17');
 
 describe('backups', { skip }, () => {
   /** @type {PracticeCluster} */ let cluster;
@@ -24,6 +22,9 @@ describe('backups', { skip }, () => {
   const card = (name) => page.locator('.card', { has: page.getByRole('heading', { name, exact: true }) });
   /** @param {string} title @param {RegExp} name */
   const row = (title, name) => card(title).getByRole('row', { name });
+
+  /** Opens a tab of an object. @param {string} name */
+  const tab = (name) => page.locator('.tabs').getByRole('link', { name }).click();
 
   /** Chooses an action and confirms it. @param {string} label @param {string | RegExp} title */
   async function act(label, title) {
@@ -58,7 +59,7 @@ describe('backups', { skip }, () => {
     await cluster.ctl('backup', 'now', 'db', '--no-wait');
     await row('Operations', /^Backup of db to vault.* running node-/).waitFor();
     await row('Backups', /^db/).getByRole('link').click();
-    await row('Backups', /^vault good/).waitFor();
+    await page.getByRole('heading', { name: 'db', level: 1 }).waitFor();
     await act('Cancel', 'Cancel the operation');
     await card('Operations').waitFor({ state: 'hidden' });
     await card('History').locator('li.bad', { hasText: 'backup of db to vault has failed' }).waitFor();
@@ -78,7 +79,7 @@ describe('backups', { skip }, () => {
 
   test('a failure is shown as text, and first in the list', async () => {
     await cluster.ctl('backup', 'set', 'web', '--before', `/bin/ls ${MARKUP}`);
-    await go('containers/web');
+    await go('containers/web/backups');
     await page.getByRole('heading', { name: 'web', level: 1 }).waitFor();
     await act('Back up now', 'Back up web to vault');
     await row('Backups', /^vault last attempt failed/).getByText(MARKUP).waitFor();
@@ -91,11 +92,15 @@ describe('backups', { skip }, () => {
 
   test('the backup of a container is verified', async () => {
     await row('Backups', /^db/).getByRole('link').click();
+    await page.getByRole('heading', { name: 'db', level: 1 }).waitFor();
+    await tab('Backups');
     await row('Backups', /^vault good/).waitFor();
     await act('Verify', 'Verify db on vault');
     await row('Operations', /^Verification of db on vault/).waitFor();
     await card('Backups').getByRole('columnheader', { name: 'Verified' }).waitFor({ timeout: 90_000 });
+    await tab('Summary');
     await card('History').locator('li.good', { hasText: 'verification of db on vault is done' }).waitFor();
+    await tab('Backups');
   });
 
   test('a backup is restored once its container is stopped', async () => {
@@ -103,7 +108,9 @@ describe('backups', { skip }, () => {
     await row('Backups', /^vault/).getByRole('button', { name: 'Restore' }).click();
     const confirm = page.getByRole('dialog').getByRole('button', { name: 'Restore db from vault' });
     assert.equal(await page.getByLabel('What').inputValue(), 'copy');
+    assert.equal(await confirm.getAttribute('class'), 'primary');
     await page.getByLabel('What').selectOption('all');
+    assert.equal(await confirm.getAttribute('class'), 'primary danger');
     await confirm.click();
     await page.getByRole('dialog').getByRole('alert').getByText(/stop/).first().waitFor();
     await cluster.ctl('container', 'stop', 'db', '--wait');
@@ -116,18 +123,14 @@ describe('backups', { skip }, () => {
   });
 
   test('a backup is restored as one file, and as a copy', async () => {
-    /** @param {string} what @param {Record<string, string>} fields */
-    const restore = async (what, fields) => {
-      await go('containers/db');
-      await row('Backups', /^vault/).getByRole('button', { name: 'Restore' }).click();
-      await page.getByLabel('What').selectOption(what);
-      for (const [label, text] of Object.entries(fields)) await page.getByLabel(label).fill(text);
-      await page.getByRole('button', { name: 'Restore db from vault' }).click();
-    };
-    await restore('file', { Path: '/root/saved', Destination: '/root/back' });
+    await row('Backups', /^vault/).getByRole('button', { name: 'Browse' }).click();
+    for (const name of [/^root\//, /^saved 9 B/]) await page.getByRole('button', { name }).click();
+    await submit(page, { Destination: '/root/back' });
     await page.getByRole('row', { name: /\/root\/back.* done/ }).waitFor();
     assert.equal(await cluster.ctl('container', 'exec', 'db', '--', '/bin/cat', '/root/back'), 'precious\n');
-    await restore('copy', { 'New name': 'twin' });
+    await go('containers/db/backups');
+    await row('Backups', /^vault/).getByRole('button', { name: 'Restore' }).click();
+    await submit(page, { 'New name': 'twin' });
     await page.locator('.named', { hasText: /^twinstopped/ }).waitFor();
     await cluster.ctl('container', 'start', 'twin', '--wait');
     assert.equal(await cluster.ctl('container', 'exec', 'twin', '--', '/bin/cat', '/root/saved'), 'precious\n');

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, afterEach, before, test } from 'node:test';
-import { PracticeCluster, launch, notRun, runsSystems, visit } from './support.js';
+import { PracticeCluster, launch, notRun, refused, runsSystems, submit, visit } from './support.js';
 /** @import { Browser, Page } from 'playwright-core' */
 
 const MARKUP = '<img src=x onerror=alert(1)><b id=injected>';
@@ -122,18 +122,11 @@ test('a container is created by the form, changed in the editor, and put back to
   await button('New container').click();
   await page.getByLabel('Name', { exact: true }).waitFor();
   await page.keyboard.type('new');
-  for (const [size, message] of Object.entries({ much: /^Memory must be a size/, 512: /^Memory: 512 has no unit. Write 512MiB/, '256M': /^Memory: .* Write 256MiB/ })) {
-    await page.getByLabel('Memory').fill(size);
-    await button('Create the container').click();
-    await inDialog(message);
-  }
-  await page.getByLabel('Disk size').fill('2GiB');
-  await page.getByLabel('Memory').fill('64MiB');
-  await page.getByLabel('CPU cores').fill('many');
-  await button('Create the container').click();
-  await inDialog(/^cpu /i);
-  await page.getByLabel('CPU cores').fill('0.1');
-  await button('Create the container').click();
+  await refused(page, { Memory: 'much' }, /^Must be a size/);
+  await refused(page, { Memory: '512' }, /^512 has no unit; write 512MiB/);
+  await refused(page, { 'CPU cores': 'many', Memory: '64MiB', 'Disk size': '2GiB' }, /^Must be/);
+  await refused(page, { Name: 'db', 'CPU cores': '0.1' }, /db/);
+  await submit(page, { Name: 'new' });
   await heading('new');
   assert.equal((await show('new')).spec?.diskBytes, String(2 ** 31));
   await cluster.ctl('container', 'delete', 'new', '--wait');
@@ -163,13 +156,19 @@ test('a container is created by the form, changed in the editor, and put back to
   assert.deepEqual([(await spec()).priority, (await spec()).resources.memoryBytes, (await spec()).annotations], [7, String(64 << 20), { by: 'another' }]);
 
   await cluster.ctl('container', 'stop', 'new', '--wait');
-  await go('containers/new');
+  await go('containers/new/backups');
   await button('Take a snapshot').click();
-  await page.getByLabel('Name', { exact: true }).fill('monday');
-  await button('Take a snapshot of new').click();
+  await page.keyboard.press('Control+a');
+  await page.keyboard.type('monday\n');
   await button('Restore').click();
   await button('Restore new to monday').click();
+  await page.getByRole('dialog').waitFor({ state: 'hidden' });
+  await go('containers/new');
   await page.locator('.timeline li', { hasText: /restor.*monday.*done|done.*restor.*monday/ }).waitFor();
+  const steps = page.locator('.timeline li', { hasText: 'assigned' });
+  assert.equal(await steps.count(), 0);
+  await page.getByLabel('All steps').check();
+  await steps.first().waitFor();
   await cluster.ctl('container', 'delete', 'new', '--wait');
 });
 
@@ -212,7 +211,8 @@ test('the verdict in the header is whole, and tabs do not break on a phone', asy
   const height = () => page.locator('.tabs').evaluate((it) => it.clientHeight);
   const wide = await height();
   await page.setViewportSize({ width: 375, height: 800 });
-  assert.equal(await height(), wide);
+  assert.ok(await height() <= wide);
+  assert.ok(await page.locator('#verdict span').last().evaluate((it) => it.scrollWidth <= it.clientWidth));
   await page.setViewportSize({ width: 1280, height: 800 });
 });
 
@@ -228,7 +228,7 @@ test('quoratectl status says what the overview says', async () => {
   }
   assert.equal(await page.locator('.findings').getByRole('link', { name: 'node-1' }).getAttribute('href'), '#/nodes/node-1');
   await go('containers');
-  await row(/^web running on hold/).waitFor();
+  await row(/web running on hold/).waitFor();
   await cluster.ctl('node', 'uncordon', 'node-1');
   await cluster.ctl('container', 'unhold', 'web');
 });
@@ -326,7 +326,7 @@ test('console, shell and log show what is typed', { skip: !runsSystems && notRun
 
 test('the list shows use, sorts by the keyboard, and finds annotations', async () => {
   await go('containers');
-  await row(/^db running .* cores .*B of 256 MiB .*B\/s/).waitFor();
+  await row(/db running .* cores .*B of 256 MiB .*B\/s/).waitFor();
   await button('Name').focus();
   for (const [order, first] of [['ascending', 'db'], ['descending', 'web']]) {
     await page.keyboard.press('Enter');
@@ -337,15 +337,22 @@ test('the list shows use, sorts by the keyboard, and finds annotations', async (
   await page.getByText('1 container', { exact: true }).waitFor();
 });
 
-test('a container shows its volume, and the peaks of a month', async () => {
+test('a container shows its volume, the peaks of a month, and the values under the pointer', async () => {
   await page.route(/usageHistory.*sinceMs=2592000000/, async (route) => {
-    const points = [{ timeUnixMs: Date.now(), cpuMillis: 1, memoryBytes: 1 << 20, memoryPeakBytes: 200 << 20, networkBytes: 0, diskBytes: 0, cpuPeakMillis: 2 }];
+    const points = [30, 1].map((mib, at) => ({
+      timeUnixMs: Date.now() - (1 - at) * 7_200_000, cpuMillis: 1, memoryBytes: mib << 20, memoryPeakBytes: 200 << 20, networkBytes: 0, diskBytes: 0, cpuPeakMillis: 2,
+    }));
     await route.fulfill({ json: { series: [{ points }], intervalMs: 3_600_000 } });
   });
   await go('containers/db');
   await page.locator('dl > div', { hasText: /^Volume.*B of .*B/ }).waitFor();
   await page.getByLabel('Time span').selectOption('month');
   await page.getByText('peak 200 MiB').waitFor();
+  const [graph, shows] = [page.getByLabel('Memory over time'), (/** @type {RegExp} */ hasText) => page.getByRole('figure').filter({ hasText }).waitFor()];
+  await graph.locator('.u-over').hover();
+  await shows(/^Memory30 MiB.*at .*\d:\d\d, peak 200 MiB/);
+  await graph.press('End');
+  await shows(/^Memory1 MiB.*at .*\d:\d\d/);
 });
 
 test('a hanging stop is forced, and a rescue shell reaches the files', { skip: !runsSystems && notRun('rescue in the web UI', 'it needs root, crun and busybox') }, async () => {

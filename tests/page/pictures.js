@@ -8,12 +8,18 @@ const cluster = new PracticeCluster();
 const browser = await launch();
 try {
   await cluster.up('--profile', 'default');
-  await cluster.importSystem();
   const manifest = readFileSync(join(ROOT, 'ctl/src/commands/dev/demo/manifest.toml'), 'utf8');
-  for (const [, name, mib] of manifest.matchAll(/name = "(.*)"[^]*?memory_mib = (\d+)/g)) await cluster.runSystem(name, `${mib}MiB`);
   const { page } = await visit(browser, cluster.url(), { viewport: { width: 1280, height: 720 }, reducedMotion: 'reduce' });
   const take = (/** @type {string} */ name) => page.screenshot({ path: join(ROOT, 'docs/pictures', `${name}.png`) });
   const go = (/** @type {string} */ path) => page.evaluate((hash) => (location.hash = hash), `#/${path}`);
+  await page.getByRole('button', { name: 'Add a network' }).waitFor();
+  await take('setup');
+
+  await page.getByRole('button', { name: 'Hide these steps' }).click();
+  await cluster.importSystem();
+  for (const [, name, mib] of manifest.matchAll(/name = "(.*)"[^]*?memory_mib = (\d+)/g)) await cluster.runSystem(name, `${mib}MiB`);
+  // The graphs need something to show.
+  for (let round = 0; round < 8; round++) await cluster.ctl('exec', 'db-1', 'sh', '-c', `busybox timeout ${round % 3 * 4 + 2} busybox yes >/dev/null; sleep 9`);
   await page.getByText(/^Enough failover capacity/).waitFor();
   await take('overview');
 
@@ -33,6 +39,7 @@ try {
   await page.emulateMedia({ colorScheme: 'light' });
   await go('containers/db-1');
   await page.getByText('ruled out').waitFor();
+  await page.locator('canvas').first().waitFor();
   await take('why');
 } finally {
   await Promise.all([browser.close(), cluster.down()]);

@@ -1,13 +1,14 @@
 // Starts a practice cluster and Chromium, for the tests, the measurement and the screenshots.
 
-import { execFile } from 'node:child_process';
+import { execFile, execFileSync, spawnSync } from 'node:child_process';
 import { appendFileSync, copyFileSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { delimiter, join } from 'node:path';
+import { afterEach, beforeEach } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
 import { chromium } from 'playwright-core';
-/** @import { Browser, BrowserContextOptions } from 'playwright-core' */
+/** @import { Browser, BrowserContextOptions, Page } from 'playwright-core' */
 
 export const ROOT = fileURLToPath(new URL('../..', import.meta.url));
 const CTL = join(process.env.QUORATE_BIN_DIR ?? join(ROOT, 'target/debug'), 'quoratectl');
@@ -17,6 +18,63 @@ const onPath = (program) => (process.env.PATH ?? '').split(delimiter).map((folde
 
 /** Whether containers can have a root and an init of their own on this machine. */
 export const runsSystems = process.getuid?.() === 0 && Boolean(onPath('crun') && onPath('busybox'));
+
+/** Whether containers can also have backups. */
+export const savesSystems = runsSystems && /^restic (?!0\.1[0-6]\.)/.test(spawnSync('restic', ['version'], { encoding: 'utf8' }).stdout ?? '');
+
+/** Returns false, or why a test with backups and a bridge cannot run. @param {string} what */
+export const lacksSite = (what) => !(savesSystems && process.env.QUORATE_OWN_NETWORK)
+  && notRun(what, 'it needs root, crun, busybox, restic 0.17 and the network namespace of tests/page/run');
+
+/** Adds a bridge with an uplink to the tests' network namespace. @param {string} name */
+export function addBridge(name) {
+  const commands = [`add ${name} type bridge`, `add ${name}-up type veth peer name ${name}-far`, `set ${name}-up master ${name} up`, `set ${name}-far up`, `set ${name} up`];
+  for (const command of commands) execFileSync('ip', ['link', ...command.split(' ')]);
+}
+
+/** For tests that build on one another: prints what the page shows after a failure, and fails the later tests at once.
+ * @param {() => Page} page */
+export function stopAtFirstFailure(page) {
+  let hasFailed = false;
+  beforeEach(() => {
+    if (hasFailed) throw new Error('an earlier test has failed');
+  });
+  afterEach(async (test) => {
+    if (hasFailed || !Object(test).error) return;
+    hasFailed = true;
+    console.log(`The page shows: ${(await page().locator('body').innerText()).replace(/\s+/g, ' ')}`);
+  });
+}
+
+/** Fills fields of the open dialog by their labels. A text chooses in a list, and a boolean sets a checkbox.
+ * @param {Page} page @param {Record<string, string | boolean>} values */
+export async function fill(page, values) {
+  for (const [label, value] of Object.entries(values)) {
+    const field = page.getByRole('dialog').getByLabel(label, { exact: true }).last();
+    if (typeof value === 'boolean') await field.setChecked(value);
+    else if (await field.evaluate((it) => it.tagName === 'SELECT')) await field.selectOption(value);
+    else await field.fill(value);
+  }
+}
+
+/** Confirms the open dialog, whose button has its title. @param {Page} page */
+export const confirm = (page) => page.getByRole('dialog').locator('button.primary').click();
+
+/** Fills the open dialog, confirms it, and waits until it has closed. @param {Page} page @param {Record<string, string | boolean>} values */
+export async function submit(page, values = {}) {
+  await fill(page, values);
+  await confirm(page);
+  await page.getByRole('dialog').waitFor({ state: 'hidden' });
+}
+
+/** Fills the open dialog and confirms it, and expects a refusal at the first of these fields, which gets the focus.
+ * @param {Page} page @param {Record<string, string | boolean>} values @param {RegExp} expected */
+export async function refused(page, values, expected) {
+  await fill(page, values);
+  await confirm(page);
+  const field = page.locator('.field:has([aria-invalid=true]:focus)', { has: page.getByLabel(Object.keys(values)[0], { exact: true }) });
+  await field.getByRole('alert').getByText(expected).waitFor();
+}
 
 /** Reports a test that cannot run on this machine. @param {string} what @param {string} why */
 export function notRun(what, why) {
@@ -103,14 +161,19 @@ export class PracticeCluster {
     await this.ctl('container', 'run', name, '--template', template, '--cpu', '100m', '--stop-grace', '100ms', ...flags, '--', CTL, 'dev', 'recorder', '--every-ms', '1000');
   }
 
-  /** Imports the template `busybox`: an init, with a shell on its console. */
-  async importSystem() {
+  /** Returns a directory with a system: an init, with a shell on its console. */
+  systemTree() {
     const tree = join(this.dir, 'busybox');
     for (const folder of ['bin', 'sbin', 'etc', 'root', 'tmp']) mkdirSync(join(tree, folder), { recursive: true });
     copyFileSync(onPath('busybox') ?? '', join(tree, 'bin/busybox'));
     for (const path of ['sbin/init', ...'sh ash echo cat ls stty top vi sleep'.split(' ').map((it) => `bin/${it}`)]) symlinkSync('/bin/busybox', join(tree, path));
     writeFileSync(join(tree, 'etc/inittab'), '::sysinit:/bin/echo begins\n::respawn:-/bin/sh\n');
-    await this.ctl('template', 'import', 'busybox', '--from', tree);
+    return tree;
+  }
+
+  /** Imports the template `busybox`. */
+  async importSystem() {
+    await this.ctl('template', 'import', 'busybox', '--from', this.systemTree());
   }
 
   /** @param {string} name */
