@@ -32,8 +32,8 @@ export function findingList(findings, remedies) {
     const { tone, title, text, cause, kind, name } = finding;
     const href = kind && (name ? address(kind, name) : `#/${kind}`);
     const actions = buttons(remedies?.(finding) ?? []);
-    // The buttons take the place of the advice, which names commands.
-    const told = actions ? cause : text;
+    // The buttons take the place of the advice, unless that is the only explanation and names no command.
+    const told = actions && (cause || text.includes('`')) ? cause : text;
     return h('li', { key: finding.alarm || title }, mark(tone),
       h('div', {}, h('b', {}, href && href !== location.hash ? h('a', { href }, prose(title)) : prose(title)), told && h('p', {}, prose(sentence(told)))), actions);
   };

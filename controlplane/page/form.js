@@ -161,10 +161,10 @@ function control({ key, path = key, label, type, options, suggestions, hint, isR
 /** Lets the cluster read typed values as it reads a manifest, so that `2GiB` and `1h30m` mean the same everywhere.
  * @param {object} manifest @returns {Promise<Api.Manifest>} */
 export async function readValues(manifest) {
-  const text = JSON.stringify(manifest, (key, value) => {
+  const text = JSON.stringify(manifest, function (key, value) {
     // In a manifest, that would be a number of bytes.
     if (/^(memory|disk|size)$/.test(key) && /^[\d.]+$/.test(value)) throw wrong(key, `${value} has no unit; write ${value}MiB or ${value}GiB`);
-    return value === '' ? undefined : value;
+    return value === '' && !Array.isArray(this) ? undefined : value;
   });
   return /** @type {Api.Manifest} */ ((await call('POST /v1/manifest:read', { text, errorsAtFields: true })).manifest);
 }

@@ -1,6 +1,7 @@
 // The form that adds a network.
 
 import { all, call } from './api.js';
+import { faultsOf, reported } from './findings.js';
 import { form, listOf, readValues } from './form.js';
 
 export const addNetwork = () => form('Add the network', async () => ({
@@ -27,6 +28,10 @@ export const addNetwork = () => form('Add the network', async () => ({
       Object.assign(network, { subnet: offered?.subnet, gateway: offered?.gateway, nameServers: offered?.nameServers, searchDomain: offered?.searchDomain });
     }
     await call('PUT /v1/networks/{network.name}', { requestId: job.id(), network });
-    if (isDefault) await call('POST /v1/networks:setDefault', { requestId: job.id('default'), network: name });
+    const findings = await reported(async () => (await call('GET /v1/networks/{network}', { network: name })).network?.findings, job);
+    // As the default, a network that no node has would keep every new container from starting.
+    const isUsable = !findings.length || findings.some((it) => !it.fault);
+    if (isDefault && isUsable) await call('POST /v1/networks:setDefault', { requestId: job.id('default'), network: name });
+    return faultsOf('networks', name, findings);
   },
 }));

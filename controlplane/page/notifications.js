@@ -2,7 +2,7 @@
 
 import { call } from './api.js';
 import { h } from './dom.js';
-import { ensureNew, form, linesOf, listOf, order } from './form.js';
+import { ensureNew, form, linesOf, listOf, order, wrong } from './form.js';
 import { isAdmin } from './live.js';
 import { badge, buttons, card, prose, table, titled } from './parts.js';
 import { clock, count, span } from './words.js';
@@ -72,6 +72,7 @@ export const addTarget = () => form('Add the notification target', async () => {
     ],
     async submit({ name, kind, address, from, to, user, password = '', headers, body, severity }, job) {
       ensureNew(targets, name);
+      if (kind === 'mail' && password && !user) throw wrong('login', 'a password needs its user');
       const channel = kind === 'mail' ? { address, from, to: listOf(to), login: user && `${user}:${password}` } : { address, headers: linesOf(headers), body: body?.trim() };
       await call('PUT /v1/notificationTargets/{target.name}', { requestId: job.id(), target: { name, channel, severity } });
       return [h('p', {}, `${name} is added.`), await tested(name, job)];

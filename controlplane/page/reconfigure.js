@@ -51,8 +51,10 @@ export const changeResources = (name) => formOf(`Change the resources of ${name}
       const { containers: [wanted] } = await readValues({ containers: [{ memory, cpu, disk }] });
       const grows = disk !== before.disk && disk;
       if (grows && Number(wanted.diskBytes) < size) throw wrong('disk', 'a volume cannot shrink; "Change storage" copies it to a smaller one');
-      if (memory !== before.memory || cpu !== before.cpu) {
-        await call('POST /v1/containers/{container}:setResources', { requestId: job.id('limits'), container: `@${it.id}`, ...wanted.resources }, 20_000);
+      // A value that was not touched may have been changed by somebody else.
+      const [memoryBytes, cpuMillis] = [memory === before.memory ? undefined : wanted.resources?.memoryBytes, cpu === before.cpu ? undefined : wanted.resources?.cpuMillis];
+      if (memoryBytes || cpuMillis) {
+        await call('POST /v1/containers/{container}:setResources', { requestId: job.id('limits'), container: `@${it.id}`, memoryBytes, cpuMillis }, 20_000);
       }
       if (grows) await apply(await read(`@${it.id}`), { diskBytes: wanted.diskBytes }, job);
     },
@@ -104,7 +106,8 @@ export const changeHealth = (name) => formOf(`Change the health checks of ${name
   /** @type {Values[]} */
   const rows = probes.map((probe) => ({
     kind: Object.keys(CHECKS).find((kind) => kind in probe), port: (probe.http ?? probe.tcp)?.port, path: probe.http?.path,
-    command: commandText(probe.exec?.command ?? []), every: scalar('everyMs', probe.everyMs), timeout: scalar('timeoutMs', probe.timeoutMs),
+    // A field of one line would drop the line breaks.
+    hasLines: probe.exec?.command.some((word) => word.includes('\n')), command: commandText(probe.exec?.command ?? []), every: scalar('everyMs', probe.everyMs), timeout: scalar('timeoutMs', probe.timeoutMs),
   }));
   /** @type {(of: Values, at: number) => Item} */
   function row(of, at) {
@@ -115,7 +118,7 @@ export const changeHealth = (name) => formOf(`Change the health checks of ${name
       fields: [field('kind', 'Kind', { options: CHECKS }),
         /http|tcp/.test(of.kind) && field(`${of.kind}.port`, 'Port', { isRequired: true }),
         of.kind === 'http' && field('http.path', 'Path', { hint: 'empty for /' }),
-        of.kind === 'exec' && field('exec.command', 'Command', { isRequired: true, hint: 'it passes with exit code 0; no shell reads it' }),
+        of.kind === 'exec' && field('exec.command', 'Command', { type: of.hasLines && 'lines', isRequired: true, hint: 'it passes with exit code 0; no shell reads it' }),
         field('every', 'Interval', { hint: 'such as 10s; empty for the default' }), field('timeout', 'Timeout')],
     };
   }

@@ -33,11 +33,8 @@ export function remedies(finding) {
       return [['Verify again', container, () => verify(name, [container])]];
     case 'backup-inconsistent':
       return [['Allow a longer pause', container, () => changeBackups(container)]];
-    case 'backup-upkeep-failed':
-      return [['Try again', isAdmin(), () => order(`Repeat the maintenance of ${name}`, 'Stale locks are removed, and backups that the schedule does not keep.',
-        (requestId) => call('POST /v1/backups:forget', { requestId, target: name }))]];
     case 'template-missing':
-      return [['Bring it back', name && isAdmin(), () => syncTemplate(name)]];
+      return [['Bring it back', name && isAdmin(), () => syncTemplate(name, finding.text)]];
     case 'notification-failed':
       return [['Send a test', isAdmin(), () => testTarget(alarm.split('/')[1])]];
     case 'misplaced':

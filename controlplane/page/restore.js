@@ -15,7 +15,7 @@ const PATIENCE_MS = 120_000;
 
 /** @type {Record<string, string>} */
 const MEANINGS = {
-  all: 'The container must be stopped. Its files are replaced, and kept as a snapshot for three days. Its shared disks stay as they are. A protected container is refused.',
+  all: 'The container must be stopped. Its files are replaced, and kept as a snapshot for three days. Paths that backups exclude are emptied. Its shared disks stay as they are. A protected container is refused.',
   copy: 'A new, stopped container gets the files. It has its own addresses, and no ports, group, services, shared disks or writable folders.',
   again: 'The container is created again with its definition and its addresses, and stays stopped. Its shared disks are not restored.',
   file: 'The container may be running or stopped. The list of operations shows the result.',
@@ -31,7 +31,8 @@ export const restoreBackup = (target, container, { scope, gone } = {}) => form(`
   const isOwn = (/** @type {Api.Backup} */ it) => (gone ? it.subjectId === gone.subjectId : it.currentName === container || !it.subjectId);
   const backups = listed.backups.filter((it) => it.kind === 'BACKUP_KIND_CONTAINER' && isOwn(it));
   if (!backups.length) throw new Error(`${container} has no backup.`);
-  const labels = backups.map((it) => `${clock(it.takenUnixMs)}, ${bytes(it.bytes)}${it.smeared ? ', not crash-consistent' : ''}${it.pinned ? ', pinned' : ''}`);
+  const labels = backups.map((it) => [clock(it.takenUnixMs), bytes(it.bytes), it.smeared && 'not crash-consistent', it.repaired && 'repaired, files may be missing',
+    it.leftOut && 'incomplete', it.pinned && 'pinned'].filter(Boolean).join(', '));
   // The container of another cluster may still run there, with its addresses.
   const harmless = gone && gone.clusterId === ownId ? 'again' : 'copy';
   const values = { index: '0', scope: scope ?? harmless, name: `${container}-copy`, container: gone ? '' : container, path: '', storage: '' };
@@ -42,7 +43,7 @@ export const restoreBackup = (target, container, { scope, gone } = {}) => form(`
     values,
     isDestructive: ({ scope, replace }) => scope === 'all' || (scope === 'file' && replace),
     fields: ({ index, scope, path, replace }) => [
-      { key: 'index', path: 'backup', label: 'Backup', options: Object.fromEntries(labels.entries()) },
+      { key: 'index', path: 'backup', label: 'Backup', options: Object.fromEntries(labels.entries()), hint: backups[Number(index)].leftOut },
       { key: 'scope', label: 'What', options: { copy: 'all files, as a copy', file: 'one file or directory', ...whole }, hint: MEANINGS[scope] },
       scope === 'copy' && { key: 'name', label: 'New name', isRequired: true },
       /copy|again/.test(scope) && { key: 'storage', label: 'Storage', options: Object.fromEntries([['', 'the one that it had'], ...storages.map((name) => [name, name])]) },

@@ -16,7 +16,7 @@ const STEPS = [
   { title: 'Storage', text: 'It holds the files of containers, so that another node can take over.', label: 'Add a storage', open: addStorage,
     isDone: async () => (await all('storages')).length },
   { title: 'Network', text: 'It gives each container an address that follows it.', label: 'Add a network', open: addNetwork,
-    isDone: async () => (await all('networks')).some((it) => it.role !== 'NETWORK_ROLE_PRIVATE') },
+    isDone: async () => (await all('networks')).some((it) => it.role !== 'NETWORK_ROLE_PRIVATE' && it.findings.some((found) => !found.fault)) },
   { title: 'Template', text: 'It is the operating system that a container begins with.', label: 'Add a template', open: addTemplate, needs: 'Storage',
     isDone: async () => (await all('templates')).some(isSystem) },
   { title: 'First container', text: 'It starts elsewhere if its node is lost.', label: 'New container', open: create, needs: 'Template',

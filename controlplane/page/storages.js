@@ -1,8 +1,11 @@
 // The form that adds a storage.
 
 import { call } from './api.js';
+import { h } from './dom.js';
+import { faultsOf, reported } from './findings.js';
 import { form, moveRefusal, readValues } from './form.js';
 import { live } from './live.js';
+import { prose } from './parts.js';
 /** @import { Field } from './form.js' */
 
 /** @type {Record<string, {label: string, hint: string, place: Omit<Field, 'isRequired'>}>} */
@@ -21,7 +24,7 @@ const KINDS = {
   },
   rbd: { label: 'Ceph pool', hint: 'Every node needs ceph-common and the key of the user.', place: { key: 'pool', label: 'Pool' } },
   san: {
-    label: 'LUN of a SAN', hint: 'Two nodes prove the fence, and the LUN is formatted. One that holds anything is refused.',
+    label: 'LUN of a SAN', hint: 'Two nodes prove the fence, and the LUN is formatted. One that holds other data is refused.',
     place: { key: 'device', label: 'Device', hint: 'its path in /dev/disk/by-id' },
   },
   local: {
@@ -49,6 +52,10 @@ export const addStorage = () => form('Add the storage', {
     const settings = kind === 'mirror' && encrypt ? { encrypt } : undefined;
     job.say('The nodes test the storage…');
     await call('PUT /v1/storages/{storage.name}', { requestId: job.id(), storage: { ...storage, settings }, probe: true }, 180_000).catch(moveRefusal(key, 'storage'));
+    const read = async () => (await call('GET /v1/storages/{storage}', { storage: name })).storage;
+    const findings = await reported(async () => (await read())?.findings, job);
+    if (!(await read())?.lun?.foreign) return faultsOf('storages', name, findings);
+    return h('p.note.warn', {}, prose(`The LUN belongs to another cluster, and is unchanged. \`quoratectl storage adopt ${name} --plan\` lists its containers.`));
   },
 });
 

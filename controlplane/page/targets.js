@@ -1,19 +1,20 @@
 // The forms of a backup target: adding one, its schedule and its password.
 
 import { call } from './api.js';
-import { h } from './dom.js';
+import { faultsOf } from './findings.js';
 import { ensureNew, form, readValues, secret } from './form.js';
 import { scalar } from './manifest.js';
-import { prose } from './parts.js';
 /** @import { Field, Values } from './form.js' */
+
+const KEPT = { keepLast: 'Newest', keepHourly: 'Hourly', keepDaily: 'Daily', keepWeekly: 'Weekly', keepMonthly: 'Monthly', keepYearly: 'Yearly' };
+/** Returns the numbers of backups that a schedule keeps, with `none` for 0. @param {Values | undefined} schedule @param {unknown} none */
+const keptBy = (schedule, none) => Object.fromEntries(Object.keys(KEPT).map((key) => [key, schedule?.[key] || none]));
 
 /** @type {Field[]} */
 const SCHEDULE = [
   { key: 'every', label: 'Back up every', hint: 'such as 6h or 1d; empty for backups on request only' },
   { key: 'at', label: 'Counted from', hint: 'such as 02:00, in UTC unless an offset follows, as in 02:00+01:00' },
-  { key: 'keepDaily', label: 'Daily backups to keep' },
-  { key: 'keepWeekly', label: 'Weekly backups to keep' },
-  { key: 'keepMonthly', label: 'Monthly backups to keep', hint: 'the others are removed. Without any such rule, all stay.' },
+  ...Object.entries(KEPT).map(([key, which]) => ({ key, label: `${which} backups to keep`, hint: key === 'keepYearly' ? 'the others are removed. If all six are empty, all stay.' : '' })),
   { key: 'verifyEvery', label: 'Verify every', hint: 'such as 7d; a verification restores and starts a copy of each running container' },
 ];
 
@@ -33,8 +34,8 @@ const loginOf = (address = '') => Object.entries(LOGINS).find(([kind]) => addres
 /** Returns the fields of a schedule that the form has. @param {Values} values */
 async function readSchedule(values) {
   const { backupTargets: [{ schedule }] } = await readValues({ backupTargets: [{ schedule: Object.fromEntries(SCHEDULE.map(({ key }) => [key, values[key]])) }] });
-  const { everyMs, at, keepDaily, keepWeekly, keepMonthly, verifyEveryMs } = schedule ?? {};
-  return { everyMs, at, keepDaily, keepWeekly, keepMonthly, verifyEveryMs };
+  const { everyMs, at, verifyEveryMs } = schedule ?? {};
+  return { everyMs, at, verifyEveryMs, ...keptBy(schedule, 0) };
 }
 
 export const addTarget = () => form('Add the backup target', async () => {
@@ -60,9 +61,7 @@ export const addTarget = () => form('Add the backup target', async () => {
       job.say('A node opens the repository…');
       await call('PUT /v1/backupTargets/{target.name}', { requestId: job.id(), target }, 120_000);
       const { findings } = await call('GET /v1/backupTargets/{target}:check', { target: name }, 120_000);
-      const failed = findings.filter((it) => it.fault);
-      return failed.length > 0 && [h('p', {}, `${name} is added, but not every node can open it.`),
-        failed.slice(0, 10).map((it) => h('p.note.warn', {}, h('b', {}, `${it.node}: `), prose(it.fault)))];
+      return faultsOf('backups', name, findings);
     },
   };
 });
@@ -70,10 +69,7 @@ export const addTarget = () => form('Add the backup target', async () => {
 /** @param {Api.BackupTarget} target */
 export const changeSchedule = ({ name, address, schedule: old }) => form(`Change the schedule of ${name}`, {
   meaning: 'Backups that the new rules do not keep are removed at the next maintenance, unless they are pinned.',
-  values: {
-    every: scalar('everyMs', old?.everyMs), at: old?.at, verifyEvery: scalar('verifyEveryMs', old?.verifyEveryMs),
-    keepDaily: old?.keepDaily || '', keepWeekly: old?.keepWeekly || '', keepMonthly: old?.keepMonthly || '',
-  },
+  values: { every: scalar('everyMs', old?.everyMs), at: old?.at, verifyEvery: scalar('verifyEveryMs', old?.verifyEveryMs), ...keptBy(old, '') },
   fields: () => SCHEDULE,
   async submit(values, job) {
     const schedule = { ...old, ...await readSchedule(values) };

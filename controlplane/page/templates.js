@@ -2,7 +2,7 @@
 
 import { Problem, all, call, requestId, stream, toBase64 } from './api.js';
 import { h } from './dom.js';
-import { form, moveRefusal } from './form.js';
+import { form, moveRefusal, wrong } from './form.js';
 import { prose } from './parts.js';
 import { bytes, capital, sentence, word } from './words.js';
 /** @import { Job } from './form.js' */
@@ -51,16 +51,27 @@ export const addTemplate = () => form('Add the template', async (changed) => {
       from !== 'catalogue' && { key: 'name', label: 'Name', isRequired: true },
       { key: 'storage', label: 'Storage', options: storages },
     ],
-    async submit({ from, alias, file, source, name, storage, url }, job) {
-      if (from === 'catalogue') await call('PUT /v1/catalogue', { requestId: job.id('catalogue'), url });
+    async submit({ from, alias, file, source, name, storage, url: wanted }, job) {
+      const fetched = () => withCatalogue(wanted, url, () => fetchTemplate(alias, storage, job));
       const importFrom = (/** @type {Api.Asked<Api.ImportTemplateRequest>} */ place) =>
         follow(stream('POST /v1/templates/{name}:import', { requestId: job.id(), name, storage, ...place }, job.signal), job);
-      const notes = await (from === 'catalogue' ? fetchTemplate(alias, storage, job) : from === 'file' ? uploaded(file, storage, job, importFrom) : importFrom({ source }))
+      const notes = await (from === 'catalogue' ? fetched() : from === 'file' ? uploaded(file, storage, job, importFrom) : importFrom({ source }))
         .catch(moveRefusal('source', 'alias', ''));
       return notes.length > 0 && [h('p.note.good', {}, 'The template is imported.'), notes.map((note) => h('p', {}, prose(sentence(note))))];
     },
   };
 });
+
+/** Sets the cluster's catalogue for `use`, and puts the old one back if that fails.
+ * @template T @param {string} wanted @param {string} old @param {() => Promise<T>} use */
+async function withCatalogue(wanted, old, use) {
+  if (wanted === old) return use();
+  await call('PUT /v1/catalogue', { requestId: requestId(), url: wanted });
+  return use().catch(async (problem) => {
+    await call('PUT /v1/catalogue', { requestId: requestId(), url: old });
+    throw problem;
+  });
+}
 
 /** Uploads a file for `use`, and leaves nothing behind.
  * @template T @param {File} file @param {string} storage @param {Job} job @param {(place: {upload: string, node: string, source: string}) => Promise<T>} use */
@@ -80,18 +91,19 @@ async function uploaded(file, storage, job, use) {
   }
 }
 
-/** @param {string} template */
-export const syncTemplate = (template) => form(`Bring template ${template} back`, async () => {
+/** @param {string} template @param {string} advice That of the alarm, which names the storage. */
+export const syncTemplate = (template, advice) => form(`Bring template ${template} back`, async () => {
   const storages = await storageNames();
   return {
-    meaning: 'The source must have the same files as the template had.',
-    values: { storage: storages[0] },
-    fields: () => [{ key: 'storage', label: 'Storage', options: storages },
+    meaning: `The source must have the same files as the template had. The alarm says: ${advice}`,
+    values: { storage: storages.length === 1 ? storages[0] : '' },
+    fields: () => [{ key: 'storage', label: 'Storage', options: storages, isRequired: true },
       { key: 'source', label: 'Source', hint: 'a URL, a registry, or a path on a node; empty for another storage that has it' }],
     async submit({ storage, source }, job) {
       for await (const { nodes } of stream('POST /v1/templates:sync', { requestId: job.id(), templates: [template], storage, source }, job.signal)) {
         const { node, problem } = nodes.find((it) => it.problem) ?? {};
         if (problem) throw new Problem({ detail: `${node}: ${problem.message}`, hint: problem.hint, status: 400 });
+        if (nodes.length && nodes.every((it) => it.wasThere)) throw wrong('storage', `${storage} has the template already`);
       }
     },
   };

@@ -104,6 +104,12 @@ describe('forms', { skip: lacksSite('forms of the web UI') }, () => {
     await page.getByLabel('Command').waitFor();
     await submit(page);
     assert.equal((await show('web')).revision, revision);
+    await cluster.ctl('container', 'set-health', 'web', '--probe', 'exec:/bin/sh -c "true\nexit 0" ""');
+    await click('Health checks');
+    await page.getByLabel('Command').press('Control+End');
+    await page.keyboard.type(' last');
+    await submit(page);
+    assert.deepEqual((await show('web')).spec.health?.probes[0].exec?.command, ['/bin/sh', '-c', 'true\nexit 0', '', 'last']);
     await click('Health checks');
     await click('Remove check 1');
     await submit(page);
@@ -218,16 +224,31 @@ describe('forms', { skip: lacksSite('forms of the web UI') }, () => {
     await go('templates');
     await click('Add a template');
     await refused(page, { System: 'tiny/2', Catalogue: `http://127.0.0.1:${Object(server.address()).port}` }, /tiny\/2/);
+    assert.equal((await cluster.json('template', 'list')).catalogue, '');
     await fill(page, { System: 'tiny/1' });
     await confirm(page);
     await page.locator('main tr', { hasText: /^tiny-1/ }).waitFor();
   });
 
-  test('a schedule changes, and keeps the rules that the form does not show', async () => {
+  test('a network that no node has is reported, and does not become the default', async () => {
+    await go('networks');
+    await click('Add a network');
+    await fill(page, { Name: 'typo', Bridge: 'missing', Addresses: 'pool', Subnet: '10.84.0.0/24', Pool: '10.84.0.10-10.84.0.20', 'Connect new containers to it': true });
+    await confirm(page);
+    await page.getByText('no node can use it').waitFor();
+    assert.equal((await cluster.json('network', 'show', 'typo')).network.isDefault, false);
+    await page.getByRole('dialog').getByRole('link', { name: 'typo' }).click();
+    await click('Remove');
+    await submit(page);
+    await page.getByText('1 network', { exact: true }).waitFor();
+  });
+
+  test('a schedule shows all rules that remove backups, and keeps the settings that the form does not show', async () => {
     await cluster.ctl('backup', 'schedule', '--keep-yearly', '3', '--keep-daily', '7', '--pause-max', '20s');
     await go('backups/vault');
     await page.getByText('7 daily, 3 yearly').waitFor();
     await click('Schedule');
+    assert.equal(await page.getByLabel('Yearly backups to keep').inputValue(), '3');
     await refused(page, { 'Counted from': '25:00', 'Back up every': '1d' }, /not a time/);
     await submit(page, { 'Counted from': '03:00+01:00', 'Daily backups to keep': '', 'Weekly backups to keep': '2' });
     const [{ schedule: it }] = (await cluster.json('backup', 'target', 'list')).targets;

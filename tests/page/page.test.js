@@ -124,7 +124,7 @@ test('a container is created by the form, changed in the editor, and put back to
   await page.keyboard.type('new');
   await refused(page, { Memory: 'much' }, /^Must be a size/);
   await refused(page, { Memory: '512' }, /^512 has no unit; write 512MiB/);
-  await refused(page, { 'CPU cores': 'many', Memory: '64MiB', 'Disk size': '2GiB' }, /^Must be/);
+  await refused(page, { 'CPU cores': 'many', Memory: '64m', 'Disk size': '2G' }, /^Must be/);
   await refused(page, { Name: 'db', 'CPU cores': '0.1' }, /db/);
   await submit(page, { Name: 'new' });
   await heading('new');
