@@ -21,7 +21,8 @@ impl TreePath {
 
     /// Checks a path from an archive. Removes `.` and double slashes.
     pub fn new(written: &[u8]) -> Result<TreePath, EntryError> {
-        if written.first() == Some(&b'/') {
+        // `umoci insert` names the root `/`, which leads nowhere else than `./`.
+        if matches!(written, [b'/', _, ..]) {
             return Err(EntryError::Absolute);
         }
         if written.contains(&0) {
@@ -128,6 +129,7 @@ mod tests {
     #[test]
     fn paths_that_lead_out_are_refused() {
         assert_eq!(TreePath::new(b"/etc/passwd"), Err(EntryError::Absolute));
+        assert_eq!([&b"/"[..], b"/.."].map(TreePath::new), [Ok(TreePath::root()), Err(EntryError::Absolute)]);
         for climbs in ["..", "a/../../b", "a/.."] {
             assert_eq!(TreePath::new(climbs.as_bytes()), Err(EntryError::Climbs), "{climbs}");
         }
