@@ -64,7 +64,7 @@ export function some(all) {
 /** @type {Record<string, [string, Tone]>} */
 const CONTAINER_STATES = {
   running: ['running', 'good'],
-  unplaced: ['waits for a node', 'bad'],
+  unplaced: ['not running', 'bad'],
   recovering: ['failing over', 'warn'],
   unmonitored: ['node silent', 'warn'],
   assigned: ['starting', 'busy'],

@@ -302,7 +302,7 @@ fn of_containers(overview: &v1::OverviewReply) -> Vec<Finding> {
         let plain = state.as_str_name().trim_start_matches("CONTAINER_STATE_").to_lowercase();
         let (state, tone) = match state {
             ContainerState::Running => ("health checks fail", Tone::Warn),
-            ContainerState::Unplaced => ("waits for a node", Tone::Bad),
+            ContainerState::Unplaced => ("not running", Tone::Bad),
             ContainerState::Recovering => ("failing over", Tone::Warn),
             ContainerState::Unmonitored => ("node silent", Tone::Warn),
             ContainerState::Assigned => ("starting", Tone::Busy),
@@ -412,7 +412,7 @@ mod tests {
             ..Default::default()
         };
         let verdict = check(&[], |it| (it.troubled, it.troubled_count) = (["a", "b", "c", "d"].map(brief).into(), 4));
-        assert_eq!(verdict, "bad | 4 containers are in trouble | a, b, c and 1 more: waits for a node");
+        assert_eq!(verdict, "bad | 4 containers are in trouble | a, b, c and 1 more: not running");
     }
 
     #[test]

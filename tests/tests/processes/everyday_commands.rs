@@ -212,6 +212,7 @@ fn what_people_type_works() {
     fixture.says("container rename b list", 0, &[]);
     fixture.says("container snapshot list a", 0, &["list has snapshot a", "quoratectl snapshot list"]);
     fixture.says("snapshot list a", 0, &["first"]);
+    fixture.says("container delete a first", 4, &["nothing was deleted", "no container first"]);
     fixture.says("container delete a list --wait", 0, &["a is deleted\nlist is deleted"]);
 }
 

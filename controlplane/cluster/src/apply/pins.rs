@@ -53,7 +53,7 @@ impl Step<'_> {
             if target == name && (run.attempt.is_some() || forget.iter().any(|id| backup.starts_with(&**id))) {
                 return Err(wrong_state(format!(
                     "the maintenance of {name} may be removing that backup; try again when it has ended, or after \
-                     `quoratectl backup cancel {}`",
+                     `quoratectl operation cancel run-{}`",
                     run.number
                 )));
             }

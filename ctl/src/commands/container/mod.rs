@@ -352,7 +352,10 @@ pub async fn run(session: &Session, command: Container) -> Result<()> {
             session.change(request, &doing, &format!("{container} has its full budgets again")).await
         }
         Container::Data(command) => snapshots::run(session, command).await,
-        Container::Delete(targets) => targets.each(session, async |it| deletion::delete(session, it).await).await,
+        Container::Delete(targets) => {
+            targets.ensure_known(session).await?;
+            targets.each(session, async |it| deletion::delete(session, it).await).await
+        }
         Container::Undelete(asked) => deletion::undelete(session, asked).await,
         Container::Rescue(asked) => Box::pin(rescue::run(session, asked)).await,
         Container::Why { container, stale } => {

@@ -1,6 +1,6 @@
 //! Gives one order to several containers, one after the other. A failure is reported, and the next container follows.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use super::Target;
@@ -21,6 +21,15 @@ pub struct Targets {
 }
 
 impl Targets {
+    /// Errs unless each of several names is a container. A word too many, as in `container delete web monday`, must not
+    /// cost the container before it.
+    pub(super) async fn ensure_known(&self, session: &Session) -> Result<()> {
+        for container in self.containers.iter().filter(|_| self.containers.len() > 1) {
+            super::get(session, container).await.context("nothing was deleted")?;
+        }
+        Ok(())
+    }
+
     /// Calls `order` for each container. Errs with the exit code of the first failure.
     pub(super) async fn each(self, session: &Session, order: impl AsyncFn(Target) -> Result<()>) -> Result<()> {
         let Targets { containers, wait, planning } = self;

@@ -169,7 +169,7 @@ pub(super) fn verify(state: &State, said: &v1::VerifyBackupRequest) -> Result<Co
     }
     if named.is_empty() {
         return Err(ConvertError::not_found("containers", format!("no running container has a backup on {target}"))
-            .hint("create some with `quoratectl backup now`"));
+            .hint("create some with `quoratectl backup create`"));
     }
     Ok(ask(named.into_iter().map(|container| Work::Verify { target: target.clone(), container }).collect()))
 }

@@ -91,7 +91,7 @@ pub fn clone_container(said: &v1::CloneContainerRequest, state: &State) -> Resul
     };
     let source = container(state, "container", &said.container)?;
     if let Some(called) = snapshot.as_ref().filter(|called| source.snapshot(called).is_none()) {
-        let hint = format!("list them with `quoratectl container snapshots {}`", source.spec.name);
+        let hint = format!("list them with `quoratectl snapshot list {}`", source.spec.name);
         return Err(ConvertError::not_found("snapshot", format!("there is no snapshot {called}")).hint(hint));
     }
     Ok(Command::CloneContainer { source: source.id, snapshot, name: name("name", &said.name)? })

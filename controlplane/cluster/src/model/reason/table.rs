@@ -280,7 +280,8 @@ reasons! {
     MayBeReplaced { cause: Cause, folder: String, snapshot: Name } =>
         "{cause}; the path may be replaced already; its old files are then beside it in {folder}/old, or else in snapshot {snapshot}";
     OldFilesKept { container: Name, snapshot: Name } =>
-        "`quoratectl container restore {container} {snapshot}` brings back the old files";
+        "`quoratectl snapshot restore {container} {snapshot}` brings back the old files",
+        was "`quoratectl container restore {container} {snapshot}` brings back the old files";
     Notes { first: Cause, second: Cause } => "{first}; {second}";
     NotVerified { cause: Cause } => "not verified: {cause}";
     FailedWithout { lack: Cause, cause: Cause } => "{lack}, and {cause}";

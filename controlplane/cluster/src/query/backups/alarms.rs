@@ -133,7 +133,7 @@ fn missing(state: &State, target: &BackupTarget, subject: Subject, now: WallTime
         Err(Wait::Stuck(why) | Wait::Queued(why) | Wait::Never(why)) => why.to_string(),
         Ok(_) => match coverage.filter(|it| !it.fault.is_empty()) {
             Some(coverage) => coverage.fault.to_string(),
-            None => "its backup waits or still runs; see `quoratectl backup runs`".to_owned(),
+            None => "its backup waits or still runs; see `quoratectl operation list`".to_owned(),
         },
     };
     AlarmText::new(format!("{} has had no good backup on {name} {age}", state.subject_name(subject))).because(why)
