@@ -22,6 +22,7 @@ import { bytes, cores, count, sentence, sorted, word } from './words.js';
 
 /** @type {Record<string, string>} Reason why a candidate lost, by the first field of its score that differs. */
 const LOST_BY = {
+  astray: 'A restart stays on its node, unless that node has given the container up.',
   'copies-lacking': 'It would need a copy of the files first.',
   standby: 'It is a standby node.',
   flapping: 'It missed heartbeats several times recently.',
@@ -73,10 +74,12 @@ export function containerPage(route) {
     if (tab === 'logs') return objectPage(route, head, (log ??= logs(container, route.signal)));
     if (tab && drawTerminal) return objectPage(route, head, drawTerminal(it));
     if (!why || !history) return objectPage(route, head, mayOperate() ? edit(it, it.spec) : manifest(route, it.spec));
+    const placement = why.decision && card('Placement', quiet(`The last decision (${why.decision.trigger}):`), choices(why.decision));
+    const isAtHome = it.desired !== 'DESIRED_STATE_RUNNING' || it.assignment?.node === it.home;
     const changes = buttons([['Resources', true, () => changeResources(name)], ['Networks', true, () => changeNetworks(name)], ['Health checks', true, () => changeHealth(name)]]);
     return objectPage(route, head, h('div.columns', {},
-      h('div', {}, reason(why), runs(), usage.card((it.runsAs ?? it.spec).resources), it.mirror && card('Copies', copies(it.mirror)),
-        why.decision && card('Placement', quiet(`The last decision (${why.decision.trigger}):`), choices(why.decision)), historyCard(route, history.events)),
+      h('div', {}, reason(why), !isAtHome && placement, runs(), usage.card((it.runsAs ?? it.spec).resources), it.mirror && card('Copies', copies(it.mirror)),
+        isAtHome && placement, historyCard(route, history.events)),
       h('div', {}, card('Details', details(it, it.spec, usage.history?.series[0]?.volume), changes && [h('small', {}, 'Change its'), changes]),
         Object.keys(it.spec.annotations).length > 0 && card('Annotations', facts(sorted(it.spec.annotations))), mayOperate() && card('Manage', rareActions(it)))));
   };

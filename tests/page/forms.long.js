@@ -104,7 +104,8 @@ describe('forms', { skip: lacksSite('forms of the web UI') }, () => {
     await page.getByLabel('Command').waitFor();
     await submit(page);
     assert.equal((await show('web')).revision, revision);
-    await cluster.ctl('container', 'set-health', 'web', '--probe', 'exec:/bin/sh -c "true\nexit 0" ""');
+    const probes = [{ exec: { command: ['/bin/sh', '-c', 'true\nexit 0', ''] } }];
+    await fetch(`${cluster.url()}v1/containers/web:setHealth`, { method: 'POST', body: JSON.stringify({ probes: { probes } }), headers: { 'content-type': 'application/json' } });
     await click('Health checks');
     await page.getByLabel('Command').press('Control+End');
     await page.keyboard.type(' last');

@@ -1,4 +1,4 @@
-// Takes the pictures in docs/pictures/ of a practice cluster with the containers of the demonstration. Needs root, crun and busybox.
+// Takes the pictures in docs/pictures/ of a practice cluster with the containers of the demonstration. Needs root, crun, busybox and criu.
 
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -9,7 +9,7 @@ const browser = await launch();
 try {
   await cluster.up('--profile', 'default');
   const manifest = readFileSync(join(ROOT, 'ctl/src/commands/dev/demo/manifest.toml'), 'utf8');
-  const { page } = await visit(browser, cluster.url(), { viewport: { width: 1280, height: 720 }, reducedMotion: 'reduce' });
+  const { page } = await visit(browser, cluster.url(), { viewport: { width: 1280, height: 800 }, reducedMotion: 'reduce' });
   const take = (/** @type {string} */ name) => page.screenshot({ path: join(ROOT, 'docs/pictures', `${name}.png`) });
   const go = (/** @type {string} */ path) => page.evaluate((hash) => (location.hash = hash), `#/${path}`);
   await page.getByRole('button', { name: 'Add a network' }).waitFor();
@@ -25,6 +25,7 @@ try {
 
   const node = (await cluster.json('container', 'show', 'db-1')).container.assignment.node;
   await go(`nodes/${node}`);
+  await page.locator('canvas').first().waitFor();
   await page.getByRole('button', { name: 'Drain' }).click();
   await page.getByText('Free capacity afterwards').waitFor();
   await take('drain');

@@ -45,9 +45,9 @@ impl Step<'_> {
             BackupCommand::RemoveTarget { name } => self.remove_target(name)?,
             BackupCommand::Ask { works, is_scheduled } => {
                 if self.state.backups().runs.len() + works.len() > RUNS_MAX {
-                    return Err(wrong_state(
-                        reworded!("at most {RUNS_MAX} runs may wait; see `quoratectl operation list`", was "at most {RUNS_MAX} runs may wait; see `quoratectl backup runs`"),
-                    ));
+                    return Err(wrong_state(format!(
+                        "at most {RUNS_MAX} runs may wait; see `quoratectl operation list`"
+                    )));
                 }
                 works.iter().try_for_each(|work| self.check_work(work))?;
                 works.iter().for_each(|work| self.ask(work.clone(), *is_scheduled));
@@ -226,9 +226,8 @@ impl Step<'_> {
             (Work::Verify { target, container: id }, Some(container)) => {
                 let good = self.state.coverage(target, Subject::Container(*id)).and_then(|it| it.good.as_ref());
                 let none = || {
-                    reworded!(
+                    format!(
                         "{0} has no backup on {target} yet; make one with `quoratectl backup create {0}`",
-                        was "{0} has no backup on {target} yet; make one with `quoratectl backup now {0}`",
                         container.spec.name
                     )
                 };

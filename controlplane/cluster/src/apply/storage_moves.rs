@@ -20,9 +20,9 @@ impl Step<'_> {
         let is_cleared = |work: &Work| matches!(work, Work::Discard { container: id, .. } if *id == container.id);
         let is_twin = |from: &Arc<crate::Storage>| from.name != to.name && !to.mark.is_empty() && from.mark == to.mark;
         if state.move_of(container.id).is_some() || state.backups().runs.values().any(|run| is_cleared(&run.work)) {
-            return Err(wrong_state(
-                reworded!("an earlier move of {name} has not ended; see `quoratectl operation list`", was "an earlier move of {name} has not ended; see `quoratectl backup runs`"),
-            ));
+            return Err(wrong_state(format!(
+                "an earlier move of {name} has not ended; see `quoratectl operation list`"
+            )));
         } else if state.has_files_on(container.id, &to.name, Some(order.node)) {
             return Err(wrong_state(format!("{name} is on storage {} already", to.name)));
         } else if state.storage(&container.spec.storage).is_some_and(is_twin) {
