@@ -27,6 +27,7 @@ const target = (own) => (_, onchange) => h('label', {}, 'To',
 /** Returns the buttons of daily work. @param {Api.Container} it @param {() => unknown} [rescue] Opens a rescue shell. */
 export function containerActions(it, rescue) {
   const container = it.spec?.name ?? '';
+  const group = it.spec?.group;
   const [isWanted, runs] = [it.desired === 'DESIRED_STATE_RUNNING', it.state === 'CONTAINER_STATE_RUNNING'];
   return buttons([
     ['Start', !isWanted, () => act(`Start ${container}`, () => ({ start: { container } }))],
@@ -35,7 +36,8 @@ export function containerActions(it, rescue) {
       (requestId) => call('POST /v1/containers/{container}:stop', { requestId, container, force: true }), 'danger'), 'danger'],
     ['Rescue shell', rescue && (it.state === 'CONTAINER_STATE_STOPPED' || it.isInRescue), () => rescue?.()],
     ['Restart', runs, () => act(`Restart ${container}`, () => ({ restart: { container } }))],
-    ['Move', runs, () => act(`Move ${container}`, (node) => ({ move: { container, node } }), '', { field: target(it.assignment?.node) })],
+    ['Move its group', runs && group, () => act(`Move ${group}`, (node) => ({ moveGroup: { group, node } }), '', { field: target(it.assignment?.node) })],
+    ['Move', runs && !group, () => act(`Move ${container}`, (node) => ({ move: { container, node } }), '', { field: target(it.assignment?.node) })],
     ['Release', isHeld(it), () => act(`Release ${container}`, () => ({ unhold: { container } }), 'The hold is removed, and the failure count is reset.')],
   ]);
 }

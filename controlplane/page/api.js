@@ -83,18 +83,6 @@ export async function pages(ask, items) {
 /** Returns all objects of a kind. @template {keyof Listed} K @param {K} kind @returns {Promise<Listed[K][]>} */
 export const all = (kind) => pages((page) => call(/** @type {`GET /v1/${keyof Listed}`} */ (`GET /v1/${kind}`), page), (reply) => Object(reply)[kind]);
 
-/** Waits for the runs that a change has added, and throws if one fails. @param {string} askedRevision @param {AbortSignal} signal */
-export async function runsEnded(askedRevision, signal) {
-  for (;;) {
-    signal.throwIfAborted();
-    const { runs } = await call('GET /v1/runs', { askedRevision });
-    const failed = runs.find((it) => it.state === 'RUN_STATE_FAILED');
-    if (failed) throw new Problem({ detail: `the ${failed.work} has failed: ${failed.text}`, status: 400 });
-    if (runs.every((it) => it.state === 'RUN_STATE_DONE')) return;
-    await sleep(300);
-  }
-}
-
 /**
  * Yields the messages of a stream of server-sent events. Ends without an error when `signal` is aborted.
  * @template {keyof Api.Routes} R

@@ -6,7 +6,7 @@ import { h, patch } from './dom.js';
 import { form } from './form.js';
 import { mayOperate } from './live.js';
 import { badge, buttons, prose, table } from './parts.js';
-import { capital, count } from './words.js';
+import { count, opening } from './words.js';
 
 export class Selection {
   /** @type {Map<string, HTMLInputElement>} The checkbox of each container in sight. */
@@ -47,17 +47,18 @@ const each = (verb, action, names) => form(`${verb} ${count(names.length, 'conta
     // The id names the same container, even if another one takes its name while the dialog is open.
     const planned = call('GET /v1/containers/{container}', { container: name }).then(async ({ container: it }) => {
       const container = `@${it?.id}`;
-      const { summary, blockers } = await call('POST /v1/plans:foresee', { action: { [action]: { container } } }, 60_000);
-      return { name, container, plan: blockers[0]?.text ?? summary, fault: '' };
+      const { summary, blockers, notes } = await call('POST /v1/plans:foresee', { action: { [action]: { container } } }, 60_000);
+      const others = blockers.slice(0, 3).map((it) => `${it.container} will not run: ${it.text}`);
+      return { name, container, plan: [summary, ...others, ...action === 'delete' ? [] : notes].join('; '), fault: '' };
     });
     rows.push(await planned.catch((problem) => ({ name, container: '', plan: '', fault: problem.message })));
   }
   const outcome = (/** @type {string} */ heading, /** @type {(row: typeof rows[0]) => import('./dom.js').Child} */ well) =>
-    table(['Container', heading], rows.map((row) => [row.name, row.fault ? [badge(['refused', 'bad']), ' ', prose(capital(row.fault))] : well(row)]));
+    table(['Container', heading], rows.map((row) => [row.name, row.fault ? [badge(['refused', 'bad']), ' ', prose(opening(row.fault))] : well(row)]));
   return {
     meaning: action === 'delete' ? 'This can be undone under Leftovers of their storages, as long as their files are still there.' : 'Each line is planned by itself.',
     isDestructive: () => action === 'delete',
-    fields: () => [outcome('Plan', (row) => prose(capital(row.plan)))],
+    fields: () => [outcome('Plan', (row) => prose(opening(row.plan)))],
     async submit(_, job) {
       for (const row of rows.filter((it) => !it.fault)) {
         job.say(`${verb} ${row.name}…`);

@@ -153,7 +153,7 @@ class Chart {
       cursor: { y: false, drag: { x: false }, points: { show: false } },
       scales: { x: { range: () => this.range }, y: { range: () => [0, this.top] } },
       axes: [
-        { ...axis, size: 22, gap: 2, space: 48, values: (_, times, __, ___, stepMs) => times.map((ms) => (stepMs < 24 * HOUR_MS ? MINUTE : DAY).format(ms)) },
+        { ...axis, size: 24, gap: 6, space: 48, values: (_, times, __, ___, stepMs) => times.map((ms) => (stepMs < 24 * HOUR_MS ? MINUTE : DAY).format(ms)) },
         { ...axis, size: 68, gap: 2, splits: () => [0, this.top / 2, this.top], values: (_, amounts) => amounts.map(this.measure.unit) },
       ],
       series: [{}, { fill: colour('border-bottom-color'), width: 0, points: { show: false } },

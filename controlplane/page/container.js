@@ -74,7 +74,7 @@ export function containerPage(route) {
     if (tab === 'logs') return objectPage(route, head, (log ??= logs(container, route.signal)));
     if (tab && drawTerminal) return objectPage(route, head, drawTerminal(it));
     if (!why || !history) return objectPage(route, head, mayOperate() ? edit(it, it.spec) : manifest(route, it.spec));
-    const placement = why.decision && card('Placement', quiet(`The last decision (${why.decision.trigger}):`), choices(why.decision));
+    const placement = why.decision && why.decisionLines.length > 0 && card('Placement', quiet(`The last decision (${why.decision.trigger}):`), choices(why.decision));
     const isAtHome = it.desired !== 'DESIRED_STATE_RUNNING' || it.assignment?.node === it.home;
     const changes = buttons([['Resources', true, () => changeResources(name)], ['Networks', true, () => changeNetworks(name)], ['Health checks', true, () => changeHealth(name)]]);
     return objectPage(route, head, h('div.columns', {},

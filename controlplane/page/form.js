@@ -1,12 +1,12 @@
 // The form that every change in a dialog uses. It keeps the values, sends them once, and shows a refusal at the field
 // that the API names.
 
-import { Problem, call, requestId } from './api.js';
+import { Problem, call, requestId, sleep } from './api.js';
 import { h } from './dom.js';
 import { refresh } from './live.js';
 import { prose, quiet, trouble } from './parts.js';
 import { Dialog } from './plan.js';
-import { capital } from './words.js';
+import { capital, opening } from './words.js';
 /** @import { Child, Tag } from './dom.js' */
 
 /** @typedef {Record<string, any>} Values */
@@ -28,6 +28,8 @@ import { capital } from './words.js';
  * @typedef {object} Job What `submit` works with.
  * @property {(step?: string) => string} id Returns the request id of a call. It stays the same for another try.
  * @property {(text: string) => void} say Shows the progress.
+ * @property {(container: string, change: {revision: string}) => Promise<void>} finish Waits for the work that a change has begun
+ *   on a container's files, and throws if that fails.
  * @property {(hash: string) => void} go Opens a view, unless the dialog was closed meanwhile.
  * @property {AbortSignal} signal Aborted when the dialog is closed.
  */
@@ -39,6 +41,16 @@ import { capital } from './words.js';
  * @property {(values: Values) => boolean} [isDestructive]
  * @property {(values: Values, job: Job) => Promise<Child | void>} submit Returns what is to be shown; nothing closes the dialog.
  */
+
+/** Returns the button below a list of rows. @param {string} label @param {() => unknown} add @param {() => void} changed */
+export function adding(label, add, changed) {
+  const onclick = (/** @type {{target: HTMLElement}} */ { target }) => {
+    add();
+    changed();
+    target.previousElementSibling?.querySelector('select')?.focus();
+  };
+  return h('button.more', { type: 'button', onclick }, label);
+}
 
 /** Returns a refusal of the value at `field`. @param {string} field @param {string} detail */
 export const wrong = (field, detail) => new Problem({ reason: 'invalid-field', field, detail, status: 400 });
@@ -66,7 +78,7 @@ export async function form(title, describe) {
     const drawn = (item) => {
       if (!item || 'tag' in item) return item;
       if ('key' in item) return control(item, item.of ?? values, item === faulty && problem instanceof Problem && problem, changed);
-      const remove = h('button', { type: 'button', 'aria-label': `Remove ${item.legend.toLowerCase()}`, onclick: () => (item.remove(), changed()) }, 'Remove');
+      const remove = h('button', { type: 'button', 'aria-label': `Remove ${item.legend.toLowerCase()}`, onclick: () => (item.remove(), changed(), dialog.focus('.form > .more')) }, 'Remove');
       return h('fieldset.row', {}, h('legend', {}, item.legend), item.fields.map(drawn), remove);
     };
     dialog.isDestructive = Boolean(isDestructive?.(values));
@@ -82,6 +94,7 @@ export async function form(title, describe) {
   const job = {
     id: (step = '') => ids.get(step) ?? /** @type {string} */ (ids.set(step, requestId()).get(step)),
     say: (text) => ((progress = text), draw()),
+    finish: (container, { revision }) => (job.say('Working… It goes on if you close this dialog.'), workEnded(container, revision, dialog.signal)),
     go: (hash) => void (dialog.signal.aborted || (location.hash = hash)),
     signal: dialog.signal,
   };
@@ -108,9 +121,23 @@ export async function form(title, describe) {
 }
 
 /** Confirms and sends a request that has no values and no plan.
- * @param {string} title @param {string} meaning @param {(requestId: string) => Promise<unknown>} send @param {'danger'} [look] */
+ * @param {string} title @param {string} meaning @param {(requestId: string, job: Job) => Promise<unknown>} send @param {'danger'} [look] */
 export const order = (title, meaning, send, look) =>
-  form(title, { meaning, isDestructive: () => Boolean(look), submit: async (_, job) => void (await send(job.id())) });
+  form(title, { meaning, isDestructive: () => Boolean(look), submit: async (_, job) => void (await send(job.id(), job)) });
+
+/** Work on a running container is a run, and on a stopped one a job. @param {string} container @param {string} revision @param {AbortSignal} signal */
+async function workEnded(container, revision, signal) {
+  for (; ; await sleep(300)) {
+    signal.throwIfAborted();
+    const { runs } = await call('GET /v1/runs', { askedRevision: revision });
+    // A failed job deletes the container that it was to fill.
+    const state = !runs.length && await call('GET /v1/containers/{container}', { container }).then((it) => it.container?.state, (problem) => problem.reason);
+    const ends = state && await call('GET /v1/events', { fromRevision: revision, filter: { container, kinds: ['job-done', 'job-failed'] } });
+    const [end, failed] = [ends ? ends.events[0] : undefined, runs.find((it) => it.state === 'RUN_STATE_FAILED')];
+    if (failed || end?.kind === 'job-failed') throw new Problem({ reason: 'failed', detail: end?.text ?? `the ${failed?.work} has failed: ${failed?.text}`, status: 400 });
+    if (runs.length ? runs.every((it) => it.state === 'RUN_STATE_DONE') : end || /^(not-found|CONTAINER_STATE_(STOPPED|RUNNING))$/.test(state)) return;
+  }
+}
 
 /** @param {Item[]} items @returns {Field[]} */
 const flattened = (items) => items.flatMap((item) => (!item || 'tag' in item ? [] : 'key' in item ? [item] : flattened(item.fields)));
@@ -143,8 +170,6 @@ function control({ key, path = key, label, type, options, suggestions, hint, isR
     changed();
   };
   const { detail = '', hint: advice = '' } = problem || {};
-  // A name keeps its spelling.
-  const refusal = values[key] && detail.startsWith(values[key]) ? detail : capital(detail);
   const props = { id, oninput, 'aria-required': isRequired && type !== 'file' && 'true', 'aria-invalid': problem && 'true', 'aria-describedby': `${id}-notes` };
   const typed = { ...props, '.value': values[key] ?? '', autocapitalize: 'off', spellcheck: 'false', autocomplete: type === 'password' ? 'new-password' : 'off' };
   const choices = Array.isArray(options) ? options.map((value) => [value, value]) : Object.entries(options ?? {});
@@ -154,7 +179,7 @@ function control({ key, path = key, label, type, options, suggestions, hint, isR
         : type === 'file' ? h('input', { ...props, type }) : h('input', { ...typed, type, list: suggestions && `${id}-list` });
   return h(`div.field.${type === 'checkbox' ? 'check' : ''}`, { key: path }, h('label', { for: id }, label), input,
     suggestions && h('datalist', { id: `${id}-list` }, suggestions.map((value) => h('option', { value }))),
-    h('div.notes', { id: `${id}-notes` }, problem && h('p.refusal.bad', { role: 'alert' }, prose(refusal)),
+    h('div.notes', { id: `${id}-notes` }, problem && h('p.refusal.bad', { role: 'alert' }, prose(opening(detail))),
       h('small', {}, prose(capital(advice || hint || '')))));
 }
 

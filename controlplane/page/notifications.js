@@ -42,7 +42,7 @@ export const notificationList = () => async () => {
 /** @param {Api.NotificationTarget} it */
 const targetRow = ({ name, fault, waiting, destination, pingEveryMs, severity }) => [
   name,
-  [badge(fault ? ['unreachable', 'warn'] : waiting ? [`${waiting} waiting`, 'busy'] : ['no fault', 'good']), fault && h('small.fault', {}, prose(fault))],
+  [badge(fault ? ['unreachable', 'warn'] : waiting ? [`${waiting} waiting`, 'busy'] : ['nothing waiting', 'idle']), fault && h('small.fault', {}, prose(fault))],
   destination,
   pingEveryMs !== '0' ? `a ping every ${span(pingEveryMs)}` : severity === 'SEVERITY_CRITICAL' ? 'critical messages' : 'all messages',
   buttons([['Send a test', isAdmin(), () => testTarget(name)], ['Remove', isAdmin(), () => order(`Remove notification target ${name}`, 'It gets no more messages, and its secrets are deleted.',
@@ -72,6 +72,7 @@ export const addTarget = () => form('Add the notification target', async () => {
     ],
     async submit({ name, kind, address, from, to, user, password = '', headers, body, severity }, job) {
       ensureNew(targets, name);
+      if (/^smtps?:\/\//i.test(address) !== (kind === 'mail')) throw wrong('address', kind === 'mail' ? 'must begin with smtp:// or smtps://' : 'must begin with https:// or http://');
       if (kind === 'mail' && password && !user) throw wrong('login', 'a password needs its user');
       const channel = kind === 'mail' ? { address, from, to: listOf(to), login: user && `${user}:${password}` } : { address, headers: linesOf(headers), body: body?.trim() };
       await call('PUT /v1/notificationTargets/{target.name}', { requestId: job.id(), target: { name, channel, severity } });

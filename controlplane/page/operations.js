@@ -5,7 +5,7 @@ import { h } from './dom.js';
 import { order } from './form.js';
 import { PAGE_SIZE, listPage, offsetOf } from './lists.js';
 import { badge, buttons, link, prose, table } from './parts.js';
-import { capital, clock, word } from './words.js';
+import { clock, opening, word } from './words.js';
 /** @import { View } from './main.js' */
 /** @import { Tone } from './words.js' */
 
@@ -24,10 +24,10 @@ export const operationList = (route) => async () => {
 
 /** @param {Api.Operation} it */
 function row(it) {
-  const cancel = () => order(`Cancel ${it.id}`, `${capital(it.work)}. If you cancel, ${it.onCancel}.`,
+  const cancel = () => order(`Cancel ${it.id}`, `${opening(it.work)}. If you cancel, ${it.onCancel}.`,
     (requestId) => call('POST /v1/operations/{operation}:cancel', { requestId, operation: it.id }), 'danger');
   return [
-    [capital(it.work), h('small.fault', {}, it.id, it.text && [': ', prose(it.text)])],
+    [opening(it.work), h('small.fault', {}, it.id, it.text && [': ', prose(it.text)])],
     [badge([word(it.state), TONES[word(it.state)] ?? 'idle']), it.percent !== undefined && h('small', {}, `${it.percent} %`)],
     link('containers', it.container), link('nodes', it.node), it.actor,
     ...[it.begunUnixMs, it.endedUnixMs].map((unixMs) => unixMs !== '0' && h('time', {}, clock(unixMs))),

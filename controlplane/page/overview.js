@@ -111,7 +111,7 @@ function nextNodeLoss({ noMajority, quorum, status }, capacity) {
   const weak = adviceOn(quorum, 'fencing-class');
   return card(title,
     short.length ? answer('warn', 'Not enough failover capacity') : answer(tightest ? 'good' : 'idle', tightest ? 'Enough failover capacity' : 'No node accepts containers'),
-    short.slice(0, 3).map((loss) => quiet('Without ', link('nodes', loss.name), `: ${loss.text}`)),
+    short.slice(0, 3).map((loss) => quiet('Without ', link('nodes', loss.name), ': ', prose(loss.text))),
     !short.length && tightest && quiet('The worst case is ', link('nodes', tightest.name), `: ${bytes(tightest.memoryLeftBytes)} of memory would be left.`),
     bound.length > 0 && quiet(`Some containers can only run on ${some(bound)}, and would wait.`),
     weak.map((line) => h('p.note.warn', {}, capital(line))));

@@ -3,7 +3,7 @@
 import { Problem } from './api.js';
 import { h } from './dom.js';
 import { live, mayOperate } from './live.js';
-import { bytes, capital, clock, eventTone } from './words.js';
+import { bytes, capital, clock, eventTone, opening } from './words.js';
 /** @import { Child, Children } from './dom.js' */
 /** @import { Tone } from './words.js' */
 
@@ -42,7 +42,7 @@ export const prose = (text) => text.split('`').map((part, at) => (at % 2 ? h('co
 export function trouble(error) {
   const hint = error instanceof Problem && error.hint;
   const text = error instanceof Error ? error.message : String(error);
-  return h('p.note.bad', { role: 'alert' }, prose(capital(text)), hint && h('small', {}, prose(capital(hint))));
+  return h('p.note.bad', { role: 'alert' }, prose(opening(text)), hint && h('small', {}, prose(capital(hint))));
 }
 
 /** @param {number} share From 0 to 1. @param {string} text @param {Tone} tone */

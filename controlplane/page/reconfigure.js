@@ -1,8 +1,7 @@
 // The forms that change a container: its resources, networks, health checks, backups, name and storage, and its clone.
 
-import { all, call, runsEnded } from './api.js';
-import { h } from './dom.js';
-import { form, linesOf, listOf, readValues, wrong } from './form.js';
+import { all, call } from './api.js';
+import { adding, form, linesOf, listOf, readValues, wrong } from './form.js';
 import { scalar } from './manifest.js';
 import { address } from './parts.js';
 import { bytes } from './words.js';
@@ -22,9 +21,6 @@ const read = async (container) => /** @type {Container} */ ((await call('GET /v1
 async function apply({ spec, revision }, parts, job, restart = false) {
   await call('PUT /v1/containers/{spec.name}', { requestId: job.id(), spec: { ...spec, resources: undefined, ...parts }, restart, ifRevision: revision }, 20_000);
 }
-
-/** @param {string} label @param {() => unknown} add @param {() => void} changed */
-const adding = (label, add, changed) => h('button.more', { type: 'button', onclick: () => (add(), changed()) }, label);
 
 /** Returns the size that a volume has now; 0 if it has none. `size_in_force` in ctl/src/commands/container/set.rs does the same.
  * @param {Container} it */
@@ -174,7 +170,8 @@ export const clone = (name) => formOf(`Clone ${name}`, name, (it) => {
     async submit(values, job) {
       // The snapshot outlasts a refused name, and serves the next try.
       if (values.snapshot === NEW_SNAPSHOT) values.snapshot = await snapshotForClone(it, job, snapshots);
-      await call('POST /v1/containers/{container}:clone', { requestId: job.id(), container: `@${it.id}`, name: values.name, snapshot: values.snapshot }, 20_000);
+      const request = { requestId: job.id(), container: `@${it.id}`, name: values.name, snapshot: values.snapshot };
+      await job.finish(values.name, await call('POST /v1/containers/{container}:clone', request, 20_000));
       job.go(address('containers', values.name));
     },
   };
@@ -187,9 +184,10 @@ const NEW_SNAPSHOT = '(new)';
  * @param {Container} it @param {Job} job @param {string[][]} choices */
 async function snapshotForClone(it, job, choices) {
   const name = `clone-${job.id('snapshot').slice(-8)}`;
-  job.say('Taking a snapshot…');
-  const { revision } = await call('POST /v1/containers/{container}:takeSnapshot', { requestId: job.id('snapshot'), container: `@${it.id}`, name, live: true });
-  await runsEnded(revision, job.signal);
+  const change = await call('POST /v1/containers/{container}:takeSnapshot', { requestId: job.id('snapshot'), container: `@${it.id}`, name, live: true });
+  const finished = job.finish(it.spec.name, change);
+  job.say('Taking a snapshot… Keep this dialog open.');
+  await finished;
   choices.unshift([name, `snapshot ${name}`]);
   return name;
 }
@@ -204,7 +202,7 @@ export const changeStorage = (name) => formOf(`Move ${name} to another storage`,
     fields: () => [{ key: 'storage', label: 'Storage', options: storages }, { key: 'disk', label: 'Disk size', hint: 'empty keeps the size' }],
     async submit({ storage, disk }, job) {
       const { containers: [{ diskBytes }] } = await readValues({ containers: [{ name, disk }] });
-      await call('POST /v1/containers/{container}:moveToStorage', { requestId: job.id(), container: `@${it.id}`, storage, diskBytes }, 20_000);
+      await job.finish(name, await call('POST /v1/containers/{container}:moveToStorage', { requestId: job.id(), container: `@${it.id}`, storage, diskBytes }, 20_000));
     },
   };
 });

@@ -3,12 +3,16 @@
 import { act, backUp, verify } from './actions.js';
 import { alarmKind } from './alarms.js';
 import { call } from './api.js';
-import { form, order, readValues } from './form.js';
+import { h } from './dom.js';
+import { form, order, readValues, wrong } from './form.js';
 import { isAdmin } from './live.js';
+import { scalar } from './manifest.js';
 import { testTarget } from './notifications.js';
+import { link } from './parts.js';
 import { changeBackups, changeResources } from './reconfigure.js';
 import { resume } from './shutdown.js';
 import { syncTemplate } from './templates.js';
+import { bytes } from './words.js';
 /** @import { Offer } from './parts.js' */
 
 /** @param {Api.VerdictFinding} finding @returns {Offer[]} */
@@ -34,7 +38,7 @@ export function remedies(finding) {
     case 'backup-inconsistent':
       return [['Allow a longer pause', container, () => changeBackups(container)]];
     case 'template-missing':
-      return [['Bring it back', name && isAdmin(), () => syncTemplate(name, finding.text)]];
+      return [['Bring it back', name && isAdmin(), () => syncTemplate(name)]];
     case 'notification-failed':
       return [['Send a test', isAdmin(), () => testTarget(alarm.split('/')[1])]];
     case 'misplaced':
@@ -75,11 +79,13 @@ const growDisk = (name) => form(`Grow disk ${name}`, async () => {
   const { disk } = await call('GET /v1/disks/{disk}', { disk: name });
   if (!disk?.storage) throw new Error(`${name} is a device, which the cluster cannot grow. Delete files on it.`);
   return {
-    meaning: 'The disk grows when it is mounted the next time.',
+    values: { size: scalar('sizeBytes', disk.sizeBytes) },
     fields: () => [{ key: 'size', label: 'Size', hint: 'such as 20GiB', isRequired: true }],
     async submit({ size }, job) {
       const { disks: [{ sizeBytes }] } = await readValues({ disks: [{ name, size }] });
+      if (Number(sizeBytes) < Number(disk.sizeBytes)) throw wrong('size', 'a disk cannot shrink');
       await call('PUT /v1/disks/{disk.name}', { requestId: job.id(), disk: { name, sizeBytes, storage: disk.storage, mode: disk.mode, together: disk.together } });
+      return h('p', {}, `${name} grows to ${bytes(sizeBytes)} when it is mounted the next time.`, disk.holder && [' Stop and start ', link('containers', disk.holder), ' for that.']);
     },
   };
 });

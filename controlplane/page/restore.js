@@ -5,7 +5,7 @@ import { fileBrowser } from './browse.js';
 import { h } from './dom.js';
 import { form } from './form.js';
 import { live } from './live.js';
-import { address, prose } from './parts.js';
+import { address, link } from './parts.js';
 import { storageNames } from './templates.js';
 import { bytes, clock } from './words.js';
 /** @import { Job } from './form.js' */
@@ -47,26 +47,31 @@ export const restoreBackup = (target, container, { scope, gone } = {}) => form(`
       { key: 'scope', label: 'What', options: { copy: 'all files, as a copy', file: 'one file or directory', ...whole }, hint: MEANINGS[scope] },
       scope === 'copy' && { key: 'name', label: 'New name', isRequired: true },
       /copy|again/.test(scope) && { key: 'storage', label: 'Storage', options: Object.fromEntries([['', 'the one that it had'], ...storages.map((name) => [name, name])]) },
+      scope === 'again' && { key: 'readdress', path: 'networks', label: 'Give it new addresses', type: 'checkbox', hint: 'needed if another container has taken its own' },
       scope === 'file' && files(backups[Number(index)].id, path),
       scope === 'file' && { key: 'path', label: 'Path', isRequired: true },
       scope === 'file' && gone && { key: 'container', label: 'Into container', isRequired: true },
       scope === 'file' && { key: 'to', label: 'Destination', hint: 'empty for the same path' },
       scope === 'file' && { key: 'replace', label: 'Replace what is there', type: 'checkbox', hint: replace ? MEANINGS.replace : 'otherwise the restore fails if the path exists' },
     ],
-    async submit({ index, scope, name, container: into, path, to, replace, storage }, job) {
+    async submit({ index, scope, name, container: into, path, to, replace, storage, readdress }, job) {
       const { id: backup, bytes, clusterId, subjectId } = backups[Number(index)];
       const request = { requestId: job.id(), target, backup };
       if (scope === 'file') {
         await call('POST /v1/backups:restoreFiles', { ...request, container: into, path, to, replace }, PATIENCE_MS);
         return job.go(`#/operations?filter=${encodeURIComponent(into)}`);
       }
-      if (scope === 'all') return void (await call('POST /v1/backups:restore', { ...request, bytes, container }, PATIENCE_MS));
+      if (scope === 'all') return job.finish(container, await call('POST /v1/backups:restore', { ...request, bytes, container }, PATIENCE_MS));
       const isCopy = scope === 'copy';
       const { spec, lost } = await savedSpec(target, backup, { name: isCopy ? name : container, storage, isCopy }, job);
-      await call('POST /v1/backups:restore', { ...request, bytes, spec, copy: isCopy, origin: !isCopy && subjectId ? `${clusterId}/${subjectId}` : '' }, PATIENCE_MS);
-      if (!lost.length) return job.go(address('containers', spec.name));
-      return [h('p', {}, h('a', { href: address('containers', spec.name) }, spec.name), ' is being restored.'),
-        h('p.note.warn', {}, prose(`It goes without what this cluster no longer has: ${lost.join(', ')}.`))];
+      if (isCopy || readdress) spec.networks = spec.networks.map((it) => ({ ...it, address: '', mac: '', clientId: '' }));
+      const origin = !isCopy && subjectId ? `${clusterId}/${subjectId}` : '';
+      const change = await call('POST /v1/backups:restore', { ...request, bytes, spec, copy: isCopy, origin }, PATIENCE_MS);
+      const losses = lost.length > 0 && `It goes without what this cluster no longer has: ${lost.join(', ')}.`;
+      const finished = job.finish(spec.name, change);
+      if (losses) job.say(`Working… ${losses}`);
+      await finished;
+      return losses ? [h('p', {}, link('containers', spec.name), ' is restored.'), h('p.note.warn', {}, losses)] : job.go(address('containers', spec.name));
     },
   };
 });
@@ -80,8 +85,7 @@ async function savedSpec(target, backup, { name, storage, isCopy }, job) {
   if (!saved?.containers.length) throw new Error('The backup contains no container definition.');
   const spec = { ...saved.containers[0], name, storage: storage || saved.containers[0].storage };
   if (isCopy) {
-    Object.assign(spec, { ports: [], services: [], disks: [], group: '', after: '', isOptional: false, folders: spec.folders.filter((it) => it.readOnly),
-      networks: spec.networks.map((it) => ({ ...it, address: '', mac: '', clientId: '' })) });
+    Object.assign(spec, { ports: [], services: [], disks: [], group: '', after: '', isOptional: false, folders: spec.folders.filter((it) => it.readOnly) });
   }
   /** @type {string[]} */
   const lost = [];

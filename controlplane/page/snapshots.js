@@ -19,7 +19,7 @@ export function snapshotsCard(it, called) {
     meaning: 'A running container is paused briefly. The snapshot is stored on the same storage.',
     values: { name: `at-${new Date().toISOString().slice(0, 19).replace(/\D/g, '-')}` },
     fields: () => [{ key: 'name', label: 'Name', isRequired: true }],
-    submit: async ({ name }, job) => void (await call('POST /v1/containers/{container}:takeSnapshot', { requestId: job.id(), container, name, live: true })),
+    submit: async ({ name }, job) => job.finish(called, await call('POST /v1/containers/{container}:takeSnapshot', { requestId: job.id(), container, name, live: true })),
   });
   const row = (/** @type {Api.Snapshot} */ { name, smeared, replaced, takenUnixMs, bytes: size }) => [
     [name, smeared && [' ', smearedBadge()], replaced && quiet(described(replaced))], clock(takenUnixMs),
@@ -27,9 +27,9 @@ export function snapshotsCard(it, called) {
     buttons([
       ['Restore', !isProtected && (isStopped || replaced?.path), () => order(`Restore ${called} to ${name}`,
         `${replaced?.path ? `${replaced.path} is` : 'Its files are'} replaced, and kept as another snapshot for three days.`,
-        (requestId) => call('POST /v1/containers/{container}:restoreSnapshot', { requestId, container, name }), 'danger'), 'danger'],
+        async (requestId, job) => job.finish(called, await call('POST /v1/containers/{container}:restoreSnapshot', { requestId, container, name })), 'danger'), 'danger'],
       ['Remove', true, () => order(`Remove snapshot ${name}`, 'This cannot be undone.',
-        (requestId) => call('POST /v1/containers/{container}:removeSnapshot', { requestId, container, name, live: true }), 'danger'), 'danger'],
+        async (requestId, job) => job.finish(called, await call('POST /v1/containers/{container}:removeSnapshot', { requestId, container, name, live: true })), 'danger'), 'danger'],
     ]),
   ];
   return card('Snapshots', table(['Name', 'Taken', 'Size', 'Actions'], it.snapshots.map(row), 'It has no snapshot.'),

@@ -2,7 +2,7 @@
 
 import { call } from './api.js';
 import { faultsOf } from './findings.js';
-import { ensureNew, form, readValues, secret } from './form.js';
+import { ensureNew, form, readValues, secret, wrong } from './form.js';
 import { scalar } from './manifest.js';
 /** @import { Field, Values } from './form.js' */
 
@@ -55,6 +55,7 @@ export const addTarget = () => form('Add the backup target', async () => {
     async submit(values, job) {
       const { name, address, password } = values;
       ensureNew(targets, name);
+      if (values.caCertificate?.trim() && !values.caCertificate.includes('-----BEGIN CERTIFICATE-----')) throw wrong('caCertificate', 'must be a certificate in PEM');
       const given = (/** @type {boolean} */ isVariable) =>
         Object.fromEntries(loginOf(address).filter((it) => Boolean(it.isVariable) === isVariable && values[it.key]).map(({ key }) => [key, values[key]]));
       const target = { name, address, schedule: await readSchedule(values), secrets: { password, environment: given(true), ...given(false) } };

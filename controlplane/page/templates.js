@@ -91,12 +91,14 @@ async function uploaded(file, storage, job, use) {
   }
 }
 
-/** @param {string} template @param {string} advice That of the alarm, which names the storage. */
-export const syncTemplate = (template, advice) => form(`Bring template ${template} back`, async () => {
-  const storages = await storageNames();
+/** @param {string} template */
+export const syncTemplate = (template) => form(`Bring template ${template} back`, async () => {
+  const [storages, { containers }] = await Promise.all([storageNames(), call('GET /v1/containers:search', { text: template })]);
+  const container = containers.find((it) => it.template === template)?.name;
+  const storage = container && (await call('GET /v1/containers/{container}', { container })).container?.spec?.storage;
   return {
-    meaning: `The source must have the same files as the template had. The alarm says: ${advice}`,
-    values: { storage: storages.length === 1 ? storages[0] : '' },
+    meaning: 'The source must have the same files as the template had. Restoring a backup of one of its containers as a copy brings it back too.',
+    values: { storage },
     fields: () => [{ key: 'storage', label: 'Storage', options: storages, isRequired: true },
       { key: 'source', label: 'Source', hint: 'a URL, a registry, or a path on a node; empty for another storage that has it' }],
     async submit({ storage, source }, job) {

@@ -12,8 +12,10 @@ export function word(value) {
 export const count = (number, one, many = `${one}s`) => `${number.toLocaleString('en')} ${number === 1 ? one : many}`;
 /** @param {string} text */
 export const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
-/** Completes a text of the API to a sentence. A name at its beginning stays as it is. @param {string} text */
-export const sentence = (text) => (/^(it|its|the|a|no|once|there|every|on|this)\s/.test(text) ? capital(text) : text).replace(/[^.]$/, '$&.');
+/** Begins a text of the API with a capital, unless its first word may be a name. @param {string} text */
+export const opening = (text) => (/^(it|its|the|a|no|once|there|every|on|this|must|is|confirm|your)\s/.test(text) ? capital(text) : text);
+/** Completes a text of the API to a sentence. @param {string} text */
+export const sentence = (text) => opening(text).replace(/[^.]$/, '$&.');
 /** @param {number} number */
 const rounded = (number) => String(Number(number.toPrecision(number < 100 ? 2 : number < 1000 ? 3 : 4)));
 

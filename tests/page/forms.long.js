@@ -36,6 +36,8 @@ describe('forms', { skip: lacksSite('forms of the web UI') }, () => {
   before(async () => {
     cluster = new PracticeCluster();
     addBridge('forms');
+    mkdirSync(join(cluster.folder, 'tight'));
+    execFileSync('mount', ['-t', 'tmpfs', '-o', 'size=64m', 'tight', join(cluster.folder, 'tight')]);
     [browser] = await Promise.all([launch(), cluster.up('--witness')]);
     mkdirSync(join(cluster.dir, 'images'));
     await cluster.importSystem();
@@ -54,7 +56,10 @@ describe('forms', { skip: lacksSite('forms of the web UI') }, () => {
     await page.keyboard.press('Escape');
     assert.deepEqual([faults.splice(0), await page.locator('#injected').count()], [[], 0]);
   });
-  after(() => Promise.all([browser?.close(), cluster.down()]));
+  after(async () => {
+    execFileSync('umount', ['--lazy', join(cluster.folder, 'tight')]);
+    await Promise.all([browser?.close(), cluster.down()]);
+  });
 
   test('memory and CPU change without a restart', async () => {
     const { epoch } = await show('web');
@@ -149,6 +154,23 @@ describe('forms', { skip: lacksSite('forms of the web UI') }, () => {
     await page.locator('.chip.good', { hasText: 'zed' }).waitFor({ timeout: 90_000 });
   });
 
+  test('a snapshot that fails says why, whether its container runs or not', async (t) => {
+    // Copies leave a twentieth of a storage free.
+    execFileSync('fallocate', ['--length', '32MiB', join(cluster.folder, 'tight', 'filler')]);
+    t.after(() => cluster.ctl('container', 'delete', 'tight', '--wait'));
+    await cluster.ctl('storage', 'add', 'tight', '--directory', join(cluster.folder, 'tight'));
+    await cluster.ctl('container', 'run', 'tight', '--template', 'busybox', '--storage', 'tight', '--memory', '64MiB', '--cpu', '100m', '--stop-grace', '1s');
+    await inside('tight', 'busybox dd if=/dev/urandom of=/root/big bs=1M count=20');
+    await go('containers/tight/backups');
+    for (const verb of ['start', 'stop']) {
+      await cluster.ctl('container', verb, 'tight', '--wait');
+      await click('Take a snapshot');
+      await confirm(page);
+      await page.getByRole('dialog').getByRole('alert').getByText(/failed.*space/).waitFor();
+      await click('Cancel');
+    }
+  });
+
   test('an alarm for memory is acknowledged', async () => {
     await inside('db', 'busybox tail /dev/zero').catch(() => {});
     await go('containers/db');
@@ -163,6 +185,15 @@ describe('forms', { skip: lacksSite('forms of the web UI') }, () => {
     await go('containers');
     await page.getByLabel('Select all on this page').check();
     await page.getByLabel('Select zed').uncheck();
+    await page.getByText('2 selected').waitFor();
+    await cluster.ctl('group', 'add', 'shop');
+    await cluster.ctl('container', 'run', 'base', '--template', 'busybox', '--storage', 'shared', '--memory', '64MiB', '--cpu', '100m', '--stop-grace', '1s', '--group', 'shop');
+    await cluster.ctl('container', 'run', 'app', '--template', 'busybox', '--storage', 'shared', '--memory', '64MiB', '--cpu', '100m', '--stop-grace', '1s', '--group', 'shop', '--after', 'base');
+    await page.getByLabel('Select base').check();
+    await click('Stop');
+    await row(/^base 2 containers stop.*; app will not run/).waitFor();
+    await click('Cancel');
+    await cluster.ctl('container', 'delete', 'app', 'base', '--wait');
     await page.getByText('2 selected').waitFor();
     await click('Back up');
     await submit(page);
@@ -197,7 +228,7 @@ describe('forms', { skip: lacksSite('forms of the web UI') }, () => {
 
     await cluster.ctl('container', 'set', 'db', '--protected=false');
     for (const name of ['db', 'zed']) await cluster.ctl('container', 'delete', name, '--wait');
-    for (const storage of ['shared', 'images']) await cluster.ctl('storage', 'discard', storage, '--all');
+    for (const storage of ['shared', 'images', 'tight']) await cluster.ctl('storage', 'discard', storage, '--all');
     await go('templates/busybox');
     await click('Remove');
     await submit(page);

@@ -164,7 +164,7 @@ test('a container is created by the form, changed in the editor, and put back to
   await button('Restore new to monday').click();
   await page.getByRole('dialog').waitFor({ state: 'hidden' });
   await go('containers/new');
-  await page.locator('.timeline li', { hasText: /restor.*monday.*done|done.*restor.*monday/ }).waitFor();
+  await page.locator('.timeline li', { hasText: /finished restor.*monday/ }).waitFor();
   const steps = page.locator('.timeline li', { hasText: 'assigned' });
   assert.equal(await steps.count(), 0);
   await page.getByLabel('All steps').check();
