@@ -2,12 +2,11 @@
 
 import { alarmsOf, stateOf } from './alarms.js';
 import { call } from './api.js';
-import { Selection } from './bulk.js';
-import { create } from './create.js';
 import { h } from './dom.js';
 import { isAdmin } from './live.js';
 import { degradedCard } from './mirrors.js';
 import { badge, buttons, inodeBar, link, prose, table, timeline, titled, usedBar, volumeBar } from './parts.js';
+import { Selection } from './selection.js';
 import { bytes, capital, cores, count, rate } from './words.js';
 /** @import { Child } from './dom.js' */
 /** @import { Kind } from './kinds.js' */
@@ -77,7 +76,7 @@ export function containerList(route) {
     const empty = text ? 'No name, node, template, state, address or annotation matches.' : 'No containers yet.';
     const content = [selection.bar(containers.map((it) => it.name)), containerTable(route, containers, empty, undefined, selection)];
     return listPage(route, `${count(total, 'container')}${searchOf(route).sort ? '' : ', those with problems first'}`, content, total, !text && degradedCard(),
-      buttons([['New container', true, create]]));
+      buttons([['New container', true, () => import('./create.js').then((it) => it.create())]]));
   };
 }
 

@@ -32,11 +32,13 @@ const SECTIONS = {
   Settings: ['notifications', 'accounts'],
 };
 
-/** Views that the overview does not need. They are fetched after it, so that they still open when this member has died. */
+/** Views and dialogs that the overview does not need. They are fetched after it, so that they still open when this member has died. */
 const LATER = {
   accounts: () => import('./accounts.js'),
   backups: () => import('./backups.js'),
+  bulk: () => import('./bulk.js'),
   container: () => import('./container.js'),
+  create: () => import('./create.js'),
   kinds: () => import('./kinds.js'),
   lists: () => import('./lists.js'),
   node: () => import('./node.js'),
@@ -104,7 +106,7 @@ async function drawView(waits = !live.cluster) {
   });
   const [content] = await Promise.all([drawn, picture.catch(() => {})]);
   if (shown !== route || number < drawings.shown || needsLogin()) return;
-  if (!drawings.shown) setTimeout(() => Object.values(LATER).forEach((load) => load().catch(() => {})), 200);
+  if (!drawings.shown) setTimeout(() => Object.values(LATER).forEach((load) => load().catch(() => {})), 500);
   drawings.shown = number;
   drawFrame();
   if (content === undefined) return;

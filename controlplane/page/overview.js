@@ -33,7 +33,7 @@ export function overview() {
     const cluster = await picture;
     const { tone, headline, detail, findings } = cluster.verdict;
     const events = (await recent)?.events ?? [];
-    if (!controls && mayOperate()) requestAnimationFrame(() => setTimeout(loadControls));
+    if (!controls && mayOperate()) setTimeout(loadControls, 500);
     setup ??= controls?.setupCard();
     const [steps, isNew] = [setup?.(), !cluster.nodes.some((node) => node.containerCount)];
     const actions = controls?.shutdownActions(cluster);
