@@ -122,8 +122,8 @@ test('a container with one copy is an alarm, and its repair is followed without 
 test('lists and the storage show what lacks a copy first, and a fault as text', async () => {
   mirrors.push(mirror('disk data', { text: `failed: ${MARKUP}` }));
   await go('containers');
-  await row(/^db running, one copy/).waitFor();
-  await row(/^web running node/).waitFor();
+  await row(/^Select db db running, one copy/).waitFor();
+  await row(/^Select web web running node/).waitFor();
   await go('storages');
   await page.locator('tbody tr:first-child', { hasText: /^mirroredusable, 2 volumes lack a copy/ }).getByRole('link').click();
   await row(/^web two copies/).waitFor();
