@@ -139,8 +139,9 @@ fn waits_in_sight(fixture: &mut Fixture) {
     if Command::new("script").arg("--version").output().is_err() {
         return not_run("progress on a terminal", "there is no script (util-linux)");
     }
-    let waiting: Vec<_> =
-        rows_that_ask().map(|row| (row.line, on_a_terminal(&fixture.in_vain(row.line, "4s")))).collect();
+    // Each line writes its files anew, so no command may read them before the last line has.
+    let commands: Vec<_> = rows_that_ask().map(|row| (row.line, fixture.in_vain(row.line, "4s"))).collect();
+    let waiting: Vec<_> = commands.iter().map(|(line, words)| (line, on_a_terminal(words))).collect();
     for (line, child) in waiting {
         let shown = child.wait_with_output().expect("it ends").stdout;
         let shown = String::from_utf8_lossy(&shown);
