@@ -145,10 +145,11 @@ fn waits_in_sight(fixture: &mut Fixture) {
     for (line, child) in waiting {
         let shown = child.wait_with_output().expect("it ends").stdout;
         let shown = String::from_utf8_lossy(&shown);
-        // Batches and `operation wait` say what they do instead.
-        let said = ["asking 127.0.0.1:1", "creating 1 container", "annotating 1 container", "waiting for 1"]
-            .iter()
-            .any(|words| shown.contains(words));
+        // Batches and `operation wait` say what they do instead. `container wait` has two spinners, and either may be first.
+        let said =
+            ["asking 127.0.0.1:1", "creating 1 container", "annotating 1 container", "waiting for 1", "waiting for d"]
+                .iter()
+                .any(|words| shown.contains(words));
         assert!(said, "`{line}` waits and shows nothing: {shown:?}");
     }
 }
