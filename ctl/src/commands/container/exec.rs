@@ -48,7 +48,7 @@ pub struct Exec {
     command: Vec<String>,
 }
 
-// Where and as whom a program runs.
+// The container, user and environment of a program.
 #[derive(Args, Default)]
 pub struct Shell {
     /// Name of the container, or @ID
