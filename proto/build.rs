@@ -3,9 +3,10 @@
 
 use std::path::PathBuf;
 
-const PUBLIC: [&str; 23] = [
+const PUBLIC: [&str; 24] = [
     "common",
     "access",
+    "oidc",
     "cluster",
     "nodes",
     "containers",
@@ -28,8 +29,9 @@ const PUBLIC: [&str; 23] = [
     "backups",
     "notifications",
 ];
-const WIRE: [&str; 16] = [
+const WIRE: [&str; 17] = [
     "model",
+    "oidc",
     "services",
     "disks",
     "backups",
@@ -134,10 +136,11 @@ fn with_shared_unary(code: &str) -> Result<String, &'static str> {
 /// A method without a role would be open to everybody, or to nobody.
 fn every_method_names_a_role(api: &protox::Compiler) -> Result<(), String> {
     let pool = api.descriptor_pool();
-    let needs = pool.get_extension_by_name("quorate.v1.needs").ok_or("access.proto has lost its option `needs`")?;
+    let option = |name| pool.get_extension_by_name(name).ok_or(format!("access.proto has lost its option {name}"));
+    let (needs, without_login) = (option("quorate.v1.needs")?, option("quorate.v1.without_login")?);
     for service in pool.services() {
         for method in service.methods() {
-            if !method.options().has_extension(&needs) {
+            if method.options().has_extension(&needs) == method.options().has_extension(&without_login) {
                 return Err(format!("{} needs a role: `option (needs) = ACCOUNT_ROLE_…;`", method.full_name()));
             }
         }

@@ -27,19 +27,32 @@ export const accountList = () => async (picture) => {
 };
 
 /** @param {Api.Account} it */
-function accountCard({ name: account, role, tokens }) {
+function accountCard({ name: account, role, tokens, person }) {
   const isOwn = account === live.caller?.account;
   const row = (/** @type {Api.AccountToken} */ { id, label, createdUnixMs, expiresUnixMs }) => [
     [id, id === live.caller?.tokenId && [' ', badge(['this session', 'busy'])]], label, h('time', {}, clock(createdUnixMs)), expiresUnixMs === '0' ? 'never' : clock(expiresUnixMs),
     buttons([['Remove', true, () => order(`Remove token ${id} of ${account}`, `It no longer works, nor do the sessions that it has opened.${isOwn ? ' That may include yours.' : ''}`,
       (requestId) => call('DELETE /v1/accounts/{account}/tokens/{token_id}', { requestId, account, tokenId: id }), 'danger'), 'danger']]),
   ];
-  return card(account, h('p', {}, badge([word(role), 'idle'])), table(['Token', 'Label', 'Created', 'Expires', 'Actions'], tokens.map(row), 'It has no token.'),
+  const list = table(['Token', 'Label', 'Created', 'Expires', 'Actions'], tokens.map(row), 'It has no token.');
+  if (person) {
+    const meaning = 'Their sessions and tokens end now. They can log in again while the provider and a mapping allow it.';
+    return card(account, h('p', {}, badge([word(role), 'idle']), ` ${person.name} logs in by OIDC, with the subject ${person.subject}.`), list,
+      buttons([['End the logins', true, () => order(`End the logins of ${account}`, meaning, remove(account), 'danger'), 'danger']]));
+  }
+  return card(account, h('p', {}, badge([word(role), 'idle'])), list,
     // Another admin must take away one's own rights, so that no slip locks everybody out.
     buttons([['New token', true, () => addToken(account)], ['Change the role', !isOwn, () => changeRole(account, role)],
-      ['Remove the account', !isOwn, () => order(`Remove account ${account}`, 'All its tokens and sessions end. This cannot be undone.',
-        (requestId) => call('DELETE /v1/accounts/{account}', { requestId, account }), 'danger'), 'danger']]));
+      ['Remove the account', !isOwn, () => order(`Remove account ${account}`, 'All its tokens and sessions end. This cannot be undone.', remove(account), 'danger'), 'danger']]));
 }
+
+/** @param {string} account */
+const remove = (account) => (/** @type {string} */ requestId) => call('DELETE /v1/accounts/{account}', { requestId, account });
+
+export const createSessionToken = () => form('Create a token for quoratectl', {
+  meaning: 'It has your role, and ends when this session does.',
+  submit: async () => secret('Paste it into `quoratectl login`. It is shown only once.', (await call('POST /v1/access:createSessionToken')).token),
+});
 
 /** @param {Api.Account[]} accounts */
 const addAccount = (accounts) => form('Add the account', {

@@ -3,7 +3,7 @@
 import { Problem, call, useToken } from './api.js';
 import { byId, h, patch } from './dom.js';
 import { follow, live, read } from './live.js';
-import { logIn, logOut } from './login.js';
+import { accountButtons, finishLogin, logIn } from './login.js';
 import { overview } from './overview.js';
 import { mark, trouble } from './parts.js';
 import { capital, clock, word } from './words.js';
@@ -47,6 +47,7 @@ const LATER = {
   operations: () => import('./operations.js'),
 };
 
+await finishLogin();
 let leaving = new AbortController();
 let { route, view } = open();
 /** Numbers of the last drawing that was begun and that was shown. A slow one must not replace a later one. */
@@ -140,8 +141,7 @@ function drawFrame() {
   patch(byId('sections'), Object.entries(SECTIONS).map(([label, kinds]) => h('a', { href: `#/${kinds[0]}`, 'aria-current': kinds === siblings && 'true' }, label)));
   patch(byId('views'), siblings.length > 1 && siblings.map((kind) => h('a', { href: `#/${kind}`, 'aria-current': route.kind === kind && 'page' }, capital(kind))));
   patch(byId('verdict'), h(`a.${tone}`, { href: '#/' }, mark(tone), h('span', {}, shortHeadline || headline)));
-  const onclick = () => logOut().catch((error) => alert(`You are still logged in: ${error.message}`));
-  patch(byId('account'), caller?.account && [h('span', { title: word(caller.role) }, caller.account), h('button', { onclick }, 'Log out')]);
+  patch(byId('account'), caller?.account && [h('span', { title: word(caller.role) }, caller.account), accountButtons()]);
   const others = cluster?.status.members.map((it) => [' ', h('a', { href: `${location.protocol}//${it.address?.api}/${location.hash}` }, it.name)]);
   patch(byId('banner'), problem && cluster && h('p.note.bad', {},
     h('b', {}, `${capital(problem.message)}.`), ` What you see is from ${clock(live.readAt)}. Every member serves the web UI:`, others));

@@ -13,7 +13,7 @@ const COMMANDS: &[(&str, &[(&str, &str)])] = &[
             ("Resources", "template storage network disk folder service group"),
             ("Manifests", "apply get delete schema"),
             ("Cluster", "cluster join member reconnect notify validate report"),
-            ("Access", "login logout whoami account"),
+            ("Access", "login logout whoami account oidc"),
             ("This machine", "dev completion"),
         ],
     ),

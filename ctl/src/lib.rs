@@ -69,6 +69,9 @@ enum Command {
     /// Manages accounts: who may use the cluster
     #[command(subcommand)]
     Account(account::Account),
+    /// Sets up logins to the web UI with your company's OpenID Connect provider
+    #[command(subcommand)]
+    Oidc(commands::oidc::Oidc),
     /// Manages the cluster: members, settings, quorum, failover capacity
     #[command(subcommand)]
     Cluster(cluster::Cluster),
@@ -222,6 +225,7 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Logout(asked) => account::logout(&session, &asked),
         Command::Whoami => account::who_am_i(&session).await,
         Command::Account(command) => account::run(&session, command).await,
+        Command::Oidc(command) => commands::oidc::run(&session, command).await,
         Command::Cluster(command) => cluster::run(&session, command).await,
         Command::Member(command) => member::run(&session, command).await,
         Command::Node(command) => node::run(&session, command).await,

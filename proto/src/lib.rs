@@ -70,7 +70,7 @@ mod unary;
 #[cfg(feature = "services")]
 pub use codec::Verbatim;
 #[cfg(feature = "services")]
-pub use needs::{Needs, all_needs, needs};
+pub use needs::{Needs, WITHOUT_LOGIN_BYTES, all_needs, needs};
 #[cfg(feature = "services")]
 pub use problem::{Problem, excerpt, is_unknown_method, was_never_sent};
 

@@ -75,6 +75,7 @@ fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
         .chain(persistent.accounts.values().map(|account| Record::Account((&**account).into())))
         .chain(persistent.join_tokens.values().map(|token| Record::JoinToken((&**token).into())))
         .chain(authorities.map(|authorities| Record::Authorities(authorities.into())))
+        .chain(persistent.oidc.iter().map(|oidc| Record::Oidc((&**oidc).into())))
         .chain(persistent.decisions.iter().map(|(revision, decision)| {
             Record::Decision(wire::RecordedDecision { revision: revision.0, decision: Some((&**decision).into()) })
         }))
@@ -145,6 +146,7 @@ fn header(persistent: &PersistentState) -> wire::SnapshotHeader {
         accounts: _,
         join_tokens: _,
         authorities: _,
+        oidc: _,
         settings,
         brake,
         decisions: _,
@@ -395,6 +397,7 @@ impl Reader {
                 persistent.authorities = Arc::new(authorities.into());
                 Ok(())
             }
+            Record::Oidc(oidc) => once(persistent.oidc.replace(Arc::new(part("oidc", Some(oidc))?)), "oidc"),
             Record::Decision(of) => {
                 let decision: Decision = part("decision.decision", of.decision)?;
                 once(persistent.decisions.insert(Revision(of.revision), Arc::new(decision)), "decision")
@@ -458,6 +461,7 @@ impl Reader {
             accounts: Default::default(),
             join_tokens: Default::default(),
             authorities: Default::default(),
+            oidc: None,
             settings: Arc::new(part("settings", header.settings)?),
             brake,
             decisions: Default::default(),

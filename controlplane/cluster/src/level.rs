@@ -129,6 +129,9 @@ pub const REASONS: u32 = 18;
 /// The traffic of mirrors is encrypted, on a link that the storage names. Nodes report a next kernel without DRBD 8.4.
 pub const TUNNELS: u32 = 18;
 
+/// People log in by OIDC, and their tokens end with their sessions.
+pub const OIDC: u32 = 18;
+
 /// Storages of kind san, with the keys and extents of their LUNs.
 pub const SAN: u32 = 18;
 

@@ -56,6 +56,7 @@ pub use model::network::*;
 pub use model::node::*;
 pub use model::node_history::*;
 pub use model::notification::*;
+pub use model::oidc::*;
 pub use model::planned_work::*;
 pub use model::port::*;
 pub use model::privileges::*;

@@ -34,14 +34,16 @@ pub struct AccessApi(pub Gateway);
 impl AccessService for AccessApi {
     async fn who_am_i(&self, call: Request<v1::WhoAmIRequest>) -> Result<Response<v1::WhoAmIReply>, Status> {
         let way = call.extensions().get::<Caller>().map(|caller| caller.way);
-        self.0.active().map_err(status)?;
+        let view = self.0.active().map_err(status)?.handle.view();
         let encrypted = way == Some(Way::Encrypted);
+        let person = |token| Some(v1::Person::from(&**view.state.as_ref()?.account_with(token)?.person.as_ref()?));
         Ok(Response::new(match acting::actor() {
             Some(actor) => v1::WhoAmIReply {
                 account: actor.name.to_string(),
                 role: v1::AccountRole::from(actor.role).into(),
                 token_id: actor.token.map(token_id).unwrap_or_default(),
                 encrypted,
+                person: actor.token.and_then(person),
             },
             None => v1::WhoAmIReply { role: v1::AccountRole::Admin.into(), encrypted, ..Default::default() },
         }))
@@ -76,12 +78,7 @@ impl AccessService for AccessApi {
                 return Err(problem.hint("make this call with the token that opened the session").into());
             }
             let secret = secret_hash(&asked.secret_hash).map_err(Problem::from)?;
-            let token = AccountToken {
-                secret,
-                label: asked.label.into(),
-                created: clock::cluster_time(&state),
-                expires: old.expires,
-            };
+            let token = AccountToken { secret, label: asked.label.into(), created: clock::cluster_time(&state), ..old };
             let command = Command::AddToken { account, token, replaces: Some(old.secret) };
             Ok(v1::Change { revision: propose(&active, id, command).await?, changed: None })
         };
@@ -114,6 +111,7 @@ impl AccessService for AccessApi {
                 label: "first token".into(),
                 created: clock::cluster_time(&state),
                 expires: None,
+                ends_with: None,
             };
             let key = authority(&state)?;
             let command = Command::SetAccount {
@@ -152,6 +150,7 @@ impl AccessService for AccessApi {
                 label: asked.label.into(),
                 created: clock::cluster_time(&state),
                 expires,
+                ends_with: None,
             };
             let command = Command::AddToken { account: account.clone(), token, replaces: None };
             let revision = propose(&active, id, command).await?;
@@ -287,7 +286,7 @@ async fn propose(active: &ActiveMember, id: cluster::RequestId, command: Command
 }
 
 /// Returns the key that new tokens name. Without encryption a token would be readable by everybody on the way.
-fn authority(state: &State) -> Result<PublicKey, Problem> {
+pub(super) fn authority(state: &State) -> Result<PublicKey, Problem> {
     let newest = state.authorities().certificates.first();
     newest.and_then(|certificate| PublicKey::of_certificate(certificate).ok()).ok_or_else(|| {
         Problem::new(Code::FailedPrecondition, "not-encrypted", "this cluster has no encryption, so it has no tokens")
@@ -295,7 +294,7 @@ fn authority(state: &State) -> Result<PublicKey, Problem> {
     })
 }
 
-fn account_token(state: &State, authority: PublicKey, secret: &Secret) -> String {
+pub(super) fn account_token(state: &State, authority: PublicKey, secret: &Secret) -> String {
     let addresses = state.members().map(|member| member.api_address.to_string()).collect();
     Token { kind: TokenKind::Account, authority, secret: tls::Secret(secret.bytes()), addresses }.to_string()
 }
@@ -319,6 +318,7 @@ fn shown(state: &State, account: &Account) -> v1::Account {
         name: account.name.to_string(),
         role: v1::AccountRole::from(account.role).into(),
         tokens: account.tokens.iter().map(token).collect(),
+        person: account.person.as_deref().map(Into::into),
     }
 }
 

@@ -43,6 +43,34 @@ impl DashboardService for Dashboard {
         login::log_in(&self.gateway, call).await
     }
 
+    async fn login_options(
+        &self,
+        _: Request<v1::LoginOptionsRequest>,
+    ) -> Result<Response<v1::LoginOptionsReply>, Status> {
+        login::options(&self.gateway).map(Response::new).map_err(status)
+    }
+
+    async fn begin_oidc_login(
+        &self,
+        _: Request<v1::BeginOidcLoginRequest>,
+    ) -> Result<Response<v1::BeginOidcLoginReply>, Status> {
+        login::begin_oidc(&self.gateway).await.map(Response::new).map_err(status)
+    }
+
+    async fn finish_oidc_login(
+        &self,
+        call: Request<v1::FinishOidcLoginRequest>,
+    ) -> Result<Response<v1::Change>, Status> {
+        login::finish_oidc(&self.gateway, call).await
+    }
+
+    async fn create_session_token(
+        &self,
+        call: Request<v1::CreateSessionTokenRequest>,
+    ) -> Result<Response<v1::CreateTokenReply>, Status> {
+        login::create_token(&self.gateway, call).await
+    }
+
     async fn log_out(&self, call: Request<v1::LogOutRequest>) -> Result<Response<v1::Change>, Status> {
         login::log_out(&self.gateway, call).await
     }

@@ -2,6 +2,7 @@
 //! decided by `cluster::apply`.
 
 pub(crate) mod access;
+pub(crate) mod oidc;
 pub(crate) mod cluster;
 mod quorum;
 pub(crate) mod nodes;

@@ -1,6 +1,6 @@
 //! Lets callers in. In a cluster with encryption, each call shows a token, comes through the socket of this machine, or
 //! was passed on by another member. The role of its account decides which methods it may call. A plain cluster lets
-//! everybody in, as all versions before accounts did.
+//! everybody in, as all versions before accounts did. The methods of a login by OIDC are open, within tight limits.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -16,8 +16,9 @@ use bytes::Bytes;
 use cluster::{AccountRole, MemberId, SecretHash, State};
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body::{Frame, SizeHint};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use proto::convert::redaction::Answers;
-use proto::{Needs, Problem, needs, v1};
+use proto::{Needs, Problem, WITHOUT_LOGIN_BYTES, needs, v1};
 use tls::{Caller, Token, TokenKind, Way};
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::body::Body;
@@ -27,7 +28,7 @@ use tracing::warn;
 
 use super::forwarding::HOP;
 use super::gateway::Gateway;
-use super::limits::{Traffic, client_of};
+use super::limits::{Paces, Traffic, client_of};
 use super::redaction::Redacted;
 use super::{cookies, error};
 use crate::acting::{self, Actor, poll_as};
@@ -49,6 +50,10 @@ const CHECK: Duration = Duration::from_secs(1);
 const SAID: Duration = Duration::from_secs(60);
 /// Maximum number of addresses whose refused or plain calls are remembered.
 const REMEMBERED: usize = 1_000;
+/// Maximum number of calls a second that need no login, in total and from one address. Each can make this member call
+/// the OIDC provider. A login takes three.
+const OPEN_CALLS: u64 = 20;
+const OPEN_CALLS_PER_CLIENT: u64 = 5;
 
 /// Decides who may call what. Cheap to clone.
 #[derive(Clone)]
@@ -59,6 +64,7 @@ pub struct Auth {
     /// Whether a member without a cluster obeys its socket alone.
     strict: bool,
     seen: Arc<Mutex<Seen>>,
+    open_calls: Paces,
 }
 
 #[derive(Default)]
@@ -109,7 +115,8 @@ impl OnBehalf {
 
 impl Auth {
     pub fn new(gateway: Gateway, traffic: Arc<Traffic>, strict: bool, encryption: Encryption) -> Auth {
-        Auth { gateway, traffic, encryption, strict, seen: Arc::default() }
+        let open_calls = Paces::per_second(OPEN_CALLS, OPEN_CALLS_PER_CLIENT);
+        Auth { gateway, traffic, encryption, strict, seen: Arc::default(), open_calls }
     }
 
     /// Lets a call in, or says why not. Returns in whose name it is carried out; `None` if nobody knows.
@@ -177,7 +184,16 @@ impl Auth {
             return Ok(None);
         }
         let shown = request.headers().get(header::AUTHORIZATION);
-        let actor = match shown.map(|shown| shown.to_str().unwrap_or_default()) {
+        let shown = shown.map(|shown| shown.to_str().unwrap_or_default());
+        if needs.without_login {
+            // A member that passes the call on has counted it for its client.
+            let member = shown.and_then(|shown| shown.strip_prefix(MEMBER));
+            let is_counted = member.is_some_and(|member| passed_on(state, member, request.headers()).is_ok());
+            let client = client_of(request.extensions()).filter(|_| !is_counted);
+            let hint = "too many logins are under way; try again in a moment";
+            return self.open_calls.admit(client, 1).map(|()| None).map_err(|problem| problem.hint(hint));
+        }
+        let actor = match shown {
             None if let Some(session) = cookies::session_of(request.headers()) => account_with(state, session)?,
             // While plain calls may do everything, encrypted ones without a token may too.
             None if accepts_plain => return Ok(None),
@@ -360,6 +376,11 @@ where
             return Passing::Called { call: Box::pin(self.inner.call(request)), held: None };
         };
         match self.auth.admit(&mut request, needs) {
+            Ok(_) if needs.without_login => {
+                let request =
+                    request.map(|body| Body::new(Limited::new(body, WITHOUT_LOGIN_BYTES).map_err(unreadable)));
+                Passing::Called { call: Box::pin(self.inner.call(request)), held: None }
+            }
             Ok(actor) => {
                 let is_local = request.extensions().get::<Caller>().is_some_and(|caller| caller.way == Way::Local);
                 // A member without a cluster knows no rights that could end.
@@ -378,6 +399,14 @@ where
             Err(problem) => Passing::Refused(Some(Status::from(problem).into_http())),
         }
     }
+}
+
+fn unreadable(error: Box<dyn std::error::Error + Send + Sync>) -> Status {
+    if !error.is::<LengthLimitError>() {
+        return Status::from_error(error);
+    }
+    let text = format!("a call without a login may have at most {WITHOUT_LOGIN_BYTES} bytes");
+    Problem::new(Code::ResourceExhausted, "body-too-large", text).into()
 }
 
 /// What a caller was let in for.

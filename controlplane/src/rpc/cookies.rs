@@ -30,5 +30,5 @@ pub fn has_ended(account: &Account, secret: SecretHash, now: WallTime) -> bool {
 }
 
 pub fn is_session(token: &AccountToken) -> bool {
-    token.label.starts_with(LABEL)
+    token.label.starts_with(LABEL) || *token.label == *cluster::OIDC_SESSION
 }

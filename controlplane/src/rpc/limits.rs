@@ -213,10 +213,13 @@ const SECOND: u64 = 1_000_000_000;
 
 impl Paces {
     pub fn new(limits: &Limits) -> Paces {
-        let per_client = limits.calls_per_second_per_client;
+        Paces::per_second(limits.calls_per_second, limits.calls_per_second_per_client)
+    }
+
+    pub fn per_second(total: u64, per_client: u64) -> Paces {
         Paces(Arc::new(Clients {
             start: Instant::now(),
-            everybody: SECOND / limits.calls_per_second.max(1),
+            everybody: SECOND / total.max(1),
             each: SECOND / per_client.max(1),
             per_client,
             all: Pace::default(),

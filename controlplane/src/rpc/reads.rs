@@ -82,6 +82,7 @@ reads! {
     OverviewRequest -> OverviewReply,
     SearchRequest -> SearchReply,
     ListAccountsRequest -> ListAccountsReply,
+    GetOidcRequest -> GetOidcReply,
     ListJoinTokensRequest -> ListJoinTokensReply,
 }
 

@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use controlplane::config::Config;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
+use proto::methods::dashboard;
 use proto::v1::access_service_client::AccessServiceClient;
 use proto::v1::cluster_service_client::ClusterServiceClient;
+use proto::v1::dashboard_service_client::DashboardServiceClient;
 use proto::v1::template_service_client::TemplateServiceClient;
 use proto::wire::agents_client::AgentsClient;
 use proto::{Needs, Problem, all_needs, v1, wire};
@@ -154,8 +156,14 @@ async fn every_method_is_open_to_the_roles_it_names_and_to_nobody_else() {
     .await;
     let all = all_needs();
     assert!(all.len() > 80, "{} methods", all.len());
+    let open: Vec<_> = all.iter().filter(|(_, needs)| needs.without_login).map(|(path, _)| *path).collect();
+    assert_eq!(open, [dashboard::BEGIN_OIDC_LOGIN, dashboard::FINISH_OIDC_LOGIN, dashboard::LOGIN_OPTIONS]);
     for (path, needs) in all {
         assert_eq!(refusal(&plain, path, &bearer(&admin)).await.as_deref(), Some("tls-required"), "{path}, plain");
+        if needs.without_login {
+            assert_eq!(refusal(&encrypted, path, &HeaderMap::new()).await, None, "{path}");
+            continue;
+        }
         for (headers, reason) in &bad {
             assert_eq!(refusal(&encrypted, path, headers).await.as_deref(), Some(*reason), "{path}");
         }
@@ -174,7 +182,7 @@ async fn every_method_is_open_to_the_roles_it_names_and_to_nobody_else() {
             assert_eq!(refusal(&root, path, &HeaderMap::new()).await, None, "{path} by the socket");
         }
     }
-    for route in proto::rest::routes() {
+    for route in proto::rest::routes().iter().filter(|route| !open.contains(&&*route.grpc_path)) {
         let needs = proto::needs(&route.grpc_path).expect("a method of ours");
         assert_eq!(rest(&encrypted, route, &HeaderMap::new()).await, StatusCode::UNAUTHORIZED, "{}", route.template);
         for (role, token) in accounts.iter().filter(|_| !route.grpc_path.ends_with("/Secure")) {
@@ -184,6 +192,26 @@ async fn every_method_is_open_to_the_roles_it_names_and_to_nobody_else() {
             assert_ne!(answer, StatusCode::UNAUTHORIZED, "{} as {role:?}", route.template);
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_without_a_login_are_limited_in_size_and_rate() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (member, root) = founded(folder.path()).await;
+    let token = account(&root, "alice", v1::AccountRole::Viewer).await;
+    let encrypted = channel(Connector::new(Trust::of(vec![token.authority])), &member.api.to_string()).await;
+    let finish = async |bytes: usize| {
+        let request = v1::FinishOidcLoginRequest { code: "c".repeat(bytes), ..Default::default() };
+        let answer = DashboardServiceClient::new(encrypted.clone()).finish_oidc_login(request).await;
+        Problem::from(&answer.expect_err("OIDC is off")).reason
+    };
+    assert_eq!([&*finish(4_000).await, &*finish(9_000).await], ["oidc-off", "body-too-large"]);
+
+    let reasons = futures_util::future::join_all((0..100).map(|_| finish(1))).await;
+    let limited = reasons.iter().filter(|reason| ***reason == *"rate-limited").count();
+    assert!(limited >= 50, "{reasons:?}");
+    assert_eq!(refusal(&encrypted, proto::methods::access::WHO_AM_I, &bearer(&token)).await, None);
+    until("the limit has passed", async || *finish(1).await == *"oidc-off").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -31,7 +31,7 @@ pub enum Role {
 }
 
 impl Role {
-    fn message(self) -> v1::AccountRole {
+    pub(super) fn message(self) -> v1::AccountRole {
         match self {
             Role::Metrics => v1::AccountRole::Metrics,
             Role::Viewer => v1::AccountRole::Viewer,
@@ -73,7 +73,7 @@ pub enum Account {
         /// Token, as `account list` shows it
         token: String,
     },
-    /// Removes an account and revokes its tokens, effective immediately
+    /// Removes an account and revokes its tokens, effective immediately; for a person of OIDC, ends all their logins
     #[command(aliases = ["delete", "rm"])]
     Remove {
         /// Name of the account
@@ -130,8 +130,14 @@ pub async fn run(session: &Session, command: Account) -> Result<()> {
             session.change(v1::RemoveTokenRequest { request_id, account, token_id: token }, &doing, &done).await
         }
         Account::Remove { account } => {
-            let (doing, done) =
-                (format!("remove account {account}"), format!("{account} can no longer use the cluster"));
+            let doing = format!("remove account {account}");
+            let known = session.client.ask(v1::ListAccountsRequest::default()).await.context(doing.clone())?.accounts;
+            let done = match known.iter().any(|it| it.name == account && it.person.is_some()) {
+                true => {
+                    format!("the logins of {account} have ended; only the provider or `oidc unmap` prevents new ones")
+                }
+                false => format!("{account} can no longer use the cluster"),
+            };
             session.change(v1::RemoveAccountRequest { request_id, account }, &doing, &done).await
         }
     }
@@ -204,7 +210,7 @@ pub async fn who_am_i(session: &Session) -> Result<()> {
     Ok(())
 }
 
-fn role_word(role: v1::AccountRole) -> String {
+pub(super) fn role_word(role: v1::AccountRole) -> String {
     word(role.as_str_name(), "ACCOUNT_ROLE_")
 }
 

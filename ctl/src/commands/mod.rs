@@ -1,6 +1,7 @@
 //! The commands of `quoratectl`, one module per kind of object. Each calls the public API and prints the reply.
 
 pub mod account;
+pub mod oidc;
 pub mod api_calls;
 pub mod apply;
 pub mod backup;

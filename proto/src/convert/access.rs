@@ -15,8 +15,10 @@ same_variants! {
 }
 
 same_fields! {
-    AccountToken = wire::AccountToken { secret, label, created: created_unix_ms, expires: expires_unix_ms }
-    Account = wire::Account { name, role, tokens }
+    AccountToken = wire::AccountToken {
+        secret, label, created: created_unix_ms, expires: expires_unix_ms, ends_with with empty_is_none,
+    }
+    Account = wire::Account { name, role, tokens, person }
     JoinToken = wire::JoinToken { secret, members, nodes, expires: expires_unix_ms, for_node with empty_is_none }
     JoinRequest = wire::Join { token, name, member, node }
     NewMember = wire::join::Member { peer_address, api_address, secret }

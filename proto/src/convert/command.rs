@@ -76,6 +76,7 @@ same_oneof! {
         AddJoinToken(token),
         RemoveJoinToken { secret } as "secret",
         SetAuthorities(authorities),
+        Oidc(command),
         Join(request),
 
         JoinNode { name, role, labels, failure_domain, secret } in wire::JoinNode,

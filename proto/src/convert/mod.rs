@@ -27,6 +27,7 @@ mod backup;
 mod volume;
 mod san;
 pub mod notification;
+pub mod oidc;
 mod node;
 mod object;
 mod outcome;

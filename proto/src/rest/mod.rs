@@ -166,8 +166,10 @@ where
             Err(refusal) if head.headers.contains_key(header::EXPECT) => return Err(refusal),
             Err(refusal) => return Err(after_body(body, refusal).await),
         };
-        let read = Limited::new(body.as_mut(), self.body_limit).collect().await;
-        let body = match read.map_err(|error| unreadable(error, self.body_limit)) {
+        let is_open = crate::needs(&route.grpc_path).is_some_and(|needs| needs.without_login);
+        let limit = if is_open { crate::WITHOUT_LOGIN_BYTES } else { self.body_limit };
+        let read = Limited::new(body.as_mut(), limit).collect().await;
+        let body = match read.map_err(|error| unreadable(error, limit)) {
             Ok(whole) => whole,
             Err(refusal) => return Err(after_body(body, refusal).await),
         };

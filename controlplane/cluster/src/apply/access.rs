@@ -24,13 +24,16 @@ impl Step<'_> {
         let known = self.state.account(name).map(|account| Account::clone(account));
         let is_new = known.is_none();
         let account = match known {
+            Some(Account { person: Some(_), .. }) => {
+                return Err(wrong_state(format!("{name} logs in by OIDC; `quoratectl oidc map` sets the role")));
+            }
             Some(account) => Account { role, ..account },
             None => {
                 if self.state.accounts().count() >= ACCOUNTS_MAX {
                     return Err(wrong_state(format!("there are {ACCOUNTS_MAX} accounts; remove one first")));
                 }
                 check_label(&token.label)?;
-                Account { name: name.clone(), role, tokens: [token.clone()].into() }
+                Account { name: name.clone(), role, tokens: [token.clone()].into(), person: None }
             }
         };
         self.state.put_account(account);
@@ -40,9 +43,13 @@ impl Step<'_> {
 
     pub(super) fn remove_account(&mut self, name: &Name) -> Outcome {
         self.account(name)?;
-        self.state.drop_account(name);
-        self.events.push(Event::AccountRemoved { account: name.clone() });
+        self.drop_account(name.clone());
         Ok(Done::Nothing)
+    }
+
+    pub(super) fn drop_account(&mut self, name: Name) {
+        self.state.drop_account(&name);
+        self.events.push(Event::AccountRemoved { account: name });
     }
 
     /// Gives an account a further token, or one in place of `replaces`.
@@ -58,6 +65,16 @@ impl Step<'_> {
         if tokens.iter().any(|known| known.secret == token.secret) {
             return Err(invalid("secret_hash", "belongs to a token of this account already"));
         }
+        let is_its_session = |session: &AccountToken| {
+            token.ends_with == Some(session.secret)
+                && session.ends_with.is_none()
+                && token.expires.is_some_and(|end| Some(end) <= session.expires)
+        };
+        if account.person.is_some() && !tokens.iter().any(is_its_session) {
+            return Err(wrong_state(format!(
+                "{name} logs in by OIDC, and gets only tokens that end with a login, from the web UI"
+            )));
+        }
         if tokens.len() >= TOKENS_MAX {
             return Err(wrong_state(format!("{name} has {TOKENS_MAX} tokens; remove one first")));
         }
@@ -70,7 +87,8 @@ impl Step<'_> {
 
     pub(super) fn remove_token(&mut self, name: &Name, secret: SecretHash) -> Outcome {
         let account = self.account(name)?;
-        let tokens: Arc<[_]> = account.tokens.iter().filter(|known| known.secret != secret).cloned().collect();
+        let stays = |known: &&AccountToken| known.secret != secret && known.ends_with != Some(secret);
+        let tokens: Arc<[_]> = account.tokens.iter().filter(stays).cloned().collect();
         if tokens.len() == account.tokens.len() {
             return Err(no_token(secret));
         }

@@ -6,6 +6,7 @@ mod valid;
 mod members;
 mod site;
 mod access;
+mod oidc;
 mod settings;
 mod objects;
 mod networks;
@@ -192,6 +193,7 @@ impl<'a> Step<'a> {
             AddJoinToken(token) => self.add_join_token(token),
             RemoveJoinToken { secret } => self.remove_join_token(*secret),
             SetAuthorities(authorities) => self.set_authorities(authorities),
+            Oidc(command) => self.change_oidc(command),
             Join(join_request) => self.join(join_request),
             TripBrake { silent, of } => self.trip_brake(*silent, *of),
             ReleaseBrake => self.release_brake(),

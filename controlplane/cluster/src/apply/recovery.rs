@@ -139,6 +139,7 @@ pub fn recover(state: &State, recovery: &Recovery) -> Result<State, CannotRecove
         // An old log may bring back tokens that were used or removed.
         join_tokens: OrdMap::new(),
         authorities: persistent.authorities.clone(),
+        oidc: persistent.oidc.clone(),
         settings: persistent.settings.clone(),
         brake: Brake::Off,
         decisions: persistent.decisions.clone(),

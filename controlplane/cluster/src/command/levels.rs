@@ -57,6 +57,8 @@ impl Command {
             Command::RemoveMember { member: _ } | Command::TripBrake { silent: _, of: _ } => FIRST,
             Command::UpdateSettings { settings } => settings.level(),
 
+            Command::Oidc(_) => crate::level::OIDC,
+            Command::AddToken { token, .. } if token.ends_with.is_some() => crate::level::OIDC,
             Command::SetAccount { name: _, role: _, token: _ }
             | Command::RemoveAccount { name: _ }
             | Command::AddToken { account: _, token: _, replaces: _ }

@@ -108,6 +108,7 @@ pub enum Command {
         secret: SecretHash,
     },
     SetAuthorities(Authorities),
+    Oidc(crate::OidcCommand),
     /// Admits a machine with a join token, as a member, a node, or both.
     Join(Box<JoinRequest>),
 

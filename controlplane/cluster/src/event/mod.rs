@@ -488,4 +488,14 @@ pub enum Event {
     #[serde(rename = "SiteChange")] // `Externals` has the name `Site`
     Site(SiteEvent),
     San(SanEvent),
+    OidcChanged {
+        what: Arc<str>,
+    },
+    /// A person has opened the session `token` by OIDC.
+    LoggedIn {
+        account: Name,
+        role: AccountRole,
+        person: Arc<crate::Person>,
+        token: Arc<str>,
+    },
 }

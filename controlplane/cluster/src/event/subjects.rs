@@ -81,6 +81,8 @@ impl Event {
             SettingsChanged { .. } => "settings-changed",
             AccountChanged { .. } => "account-changed",
             AccountRemoved { .. } => "account-removed",
+            OidcChanged { .. } => "oidc-changed",
+            LoggedIn { .. } => "logged-in",
             TokenAdded { .. } => "token-added",
             TokenRemoved { .. } => "token-removed",
             JoinTokenAdded { .. } => "join-token-added",

@@ -59,6 +59,11 @@ impl Tell for Event {
             AccountChanged { account, role, is_new: true } => write!(f, "account {account} created as {role}"),
             AccountChanged { account, role, is_new: false } => write!(f, "account {account} is now {role}"),
             AccountRemoved { account } => write!(f, "account {account} removed"),
+            OidcChanged { what } => f.write_str(what),
+            LoggedIn { account, role, person, token } => {
+                let crate::Person { name, subject, .. } = &**person;
+                write!(f, "{name} (subject {subject}) logged in as {account}, {role}, with session {token}")
+            }
             TokenAdded { account, token, replaces: None } => write!(f, "{account} has a new token {token}"),
             TokenAdded { account, token, replaces: Some(old) } => {
                 write!(f, "{account} has token {token} in place of {old}")

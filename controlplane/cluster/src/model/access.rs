@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::{Name, NodeId, SecretHash};
 use super::node::Role;
-use super::time::WallTime;
+use super::oidc::Person;
+use super::time::{Span, WallTime};
 use crate::model::digest::StableHash;
 
 /// What an account may do. Each role includes those before it.
@@ -37,12 +38,23 @@ pub const ACCOUNTS_MAX: usize = 1_000;
 pub const TOKENS_MAX: usize = 100;
 pub const JOIN_TOKENS_MAX: usize = 1_000;
 
+/// Lifetime of a browser's session: one shift.
+pub const SESSION_LASTS: Span = Span::seconds(12 * 3_600);
+/// Maximum number of sessions of one account. A further one replaces the oldest, so that room for other tokens remains.
+pub const SESSIONS_MAX: usize = 20;
+/// Label of a session that a login by OIDC has opened.
+pub const OIDC_SESSION: &str = "web page, opened by OIDC";
+
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct Account {
     pub name: Name,
     pub role: AccountRole,
     /// Oldest first.
     pub tokens: Arc<[AccountToken]>,
+    /// Set if a login by OIDC has created the account. Other accounts are *local*.
+    #[added(1)]
+    #[serde(default)]
+    pub person: Option<Arc<Person>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
@@ -53,6 +65,10 @@ pub struct AccountToken {
     pub created: WallTime,
     /// `None`: it never ends.
     pub expires: Option<WallTime>,
+    /// The session of a person with which this token is removed.
+    #[added(1)]
+    #[serde(default)]
+    pub ends_with: Option<SecretHash>,
 }
 
 impl AccountToken {

@@ -3,6 +3,7 @@
 pub mod digest;
 pub mod ids;
 pub mod names;
+pub mod oidc;
 pub mod access;
 pub mod time;
 pub mod resources;

@@ -177,6 +177,7 @@ impl State {
             accounts: OrdMap::new(),
             join_tokens: OrdMap::new(),
             authorities: Arc::default(),
+            oidc: None,
             settings: Arc::new(settings),
             brake: Brake::Off,
             decisions: OrdMap::new(),
@@ -279,6 +280,15 @@ impl State {
     /// Returns the account that has a token with this hash, whether or not the token has expired.
     pub fn account_with(&self, token: SecretHash) -> Option<&Arc<Account>> {
         self.derived.accounts_by_token.get(&token).and_then(|name| self.account(name))
+    }
+
+    /// Returns the account of the person with this subject at the OIDC provider.
+    pub fn account_of(&self, subject: &str) -> Option<&Arc<Account>> {
+        self.accounts().find(|account| account.person.as_ref().is_some_and(|person| *person.subject == *subject))
+    }
+
+    pub fn oidc(&self) -> Option<&Arc<crate::Oidc>> {
+        self.persistent.oidc.as_ref()
     }
 
     pub fn join_tokens(&self) -> impl Iterator<Item = &Arc<JoinToken>> {

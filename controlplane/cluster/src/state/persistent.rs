@@ -98,6 +98,9 @@ pub struct PersistentState {
     pub join_tokens: OrdMap<SecretHash, Arc<JoinToken>>,
     #[level(ACCESS)]
     pub authorities: Arc<Authorities>,
+    /// While it is `None`, no account belongs to a person.
+    #[level(OIDC)]
+    pub oidc: Option<Arc<crate::Oidc>>,
     #[level(inside)]
     pub settings: Arc<Settings>,
     pub brake: Brake,

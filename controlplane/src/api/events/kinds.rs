@@ -18,14 +18,16 @@ const KINDS: &str = "\
     fencing-awaits-operator fencing-begun file-system-repaired folder-registered folder-removed group-changed \
     group-member-ready group-placed group-removed handoff-begun handover-aborted handover-begun handover-blocked \
     handover-ready incident-begun incident-ended job-begun job-done job-failed join-token-added join-token-removed \
-    leftover-discarded live-move-begun member-added member-readdressed member-removed membership-changed memory-lost \
+    leftover-discarded live-move-begun logged-in \
+    member-added member-readdressed member-removed membership-changed memory-lost \
     memory-resumed mirror-copy-added mirror-copy-failed mirror-damaged mirror-degraded mirror-loss-accepted \
     mirror-repair-begun mirror-switched mirror-switching mirror-verified mirror-whole moves-by-restart \
     name-servers-set network-back network-changed \
     network-lost network-registered network-removed network-state-lost node-class-changed node-drained node-fenced \
     node-intent-changed node-joined node-registered node-removed node-role-changed node-secret-renewed \
-    notification-target-changed notification-target-removed path-back path-lost rebalance-begun rebalance-ended \
-    reboot-expected reboot-overdue rehearsal-begun rehearsal-passed requested restart-needed run-begun run-done \
+    notification-target-changed notification-target-removed oidc-changed path-back path-lost rebalance-begun \
+    rebalance-ended reboot-expected reboot-overdue rehearsal-begun rehearsal-passed requested restart-needed \
+    run-begun run-done \
     run-failed run-interrupted san-key-gone san-key-revoked san-labels-read san-path-back san-path-lost \
     san-reservation-lost service-added service-changed service-member-changed service-member-in \
     service-member-out service-removed settings-changed shutdown-begun shutdown-done storage-back storage-changed \

@@ -29,6 +29,7 @@ use proto::v1::manifest_service_server::ManifestServiceServer;
 use proto::v1::network_service_server::NetworkServiceServer;
 use proto::v1::node_service_server::NodeServiceServer;
 use proto::v1::notification_service_server::NotificationServiceServer;
+use proto::v1::oidc_service_server::OidcServiceServer;
 use proto::v1::operation_service_server::OperationServiceServer;
 use proto::v1::plan_service_server::PlanServiceServer;
 use proto::v1::storage_service_server::StorageServiceServer;
@@ -117,6 +118,7 @@ impl Router {
             .add_service(limited!(ManifestServiceServer, Manifests(gateway.clone())))
             .add_service(limited!(PlanServiceServer, Plans(gateway.clone())))
             .add_service(limited!(AccessServiceServer, AccessApi(gateway.clone())))
+            .add_service(limited!(OidcServiceServer, crate::api::oidc::OidcApi(gateway.clone())))
             .add_service(limited!(ValidationServiceServer, ValidationApi(gateway.clone())))
             .prepare();
         let traffic = Arc::new(Traffic::default());
@@ -289,7 +291,7 @@ impl Service<Request<Body>> for Router {
         let wants_head = request.method() == Method::HEAD;
         let fitting = move |answer| if wants_head { without_body(answer) } else { answer };
         if (wants_head || request.method() == Method::GET) && request.uri().path() == "/metrics" {
-            let needs = Needs { role: v1::AccountRole::Metrics, socket_only: false };
+            let needs = Needs { role: v1::AccountRole::Metrics, socket_only: false, without_login: false };
             if let Err(problem) = self.auth.admit(&mut request, needs) {
                 return Answering::Plain(Some(fitting(refusal(problem))));
             }

@@ -4,6 +4,7 @@
 mod access;
 pub(super) mod backups;
 mod jobs;
+mod oidc;
 mod planned_work;
 mod references;
 pub(super) mod networks;
@@ -31,6 +32,7 @@ use crate::v1::{self, submit_request::Change};
 pub use access::{account, role, secret_hash, secret_hash_of};
 pub use backups::{backup_target, drill};
 pub use disks::disk;
+pub use oidc::{OIDC_DISCOVERY, oidc_issuer, oidc_provider};
 pub use references::{container, member, network, node, owner, request_id, storage};
 pub use services::service;
 
@@ -276,6 +278,10 @@ fn desired(state: &State, reference: &str, desired: Desired) -> Result<Command> 
 
 mutations! {
     RemoveAccountRequest, said, state => access::remove_account(&said, state);
+    SetOidcRequest, said, state => oidc::set(&said, state);
+    RemoveOidcRequest, _said, _state => Ok(Command::Oidc(cluster::OidcCommand::TurnOff));
+    MapOidcRequest, said, _state => oidc::map(&said);
+    UnmapOidcRequest, said, _state => oidc::unmap(&said);
     RemoveTokenRequest, said, state => access::remove_token(&said, state);
     RemoveJoinTokenRequest, said, state => access::remove_join_token(&said, state);
 

@@ -90,6 +90,7 @@ pub fn of_cluster(state: &State) -> v1::SavedDefinition {
         name: it.name.to_string(),
         role: v1::AccountRole::from(it.role).into(),
         tokens: Vec::new(),
+        person: None,
     };
     let restored = state.backups().coverage.iter().filter(|(_, it)| !it.origin.is_empty());
     // Below this level the cluster can go back to 0.4.0, which cannot read this part.
@@ -98,7 +99,8 @@ pub fn of_cluster(state: &State) -> v1::SavedDefinition {
         settings: Some(settings::shown(state)),
         catalogue: state.externals().catalogue.to_string(),
         notification_targets: state.notifications().targets.values().map(|it| notification::definition(it)).collect(),
-        accounts: state.accounts().map(|it| account(it)).collect(),
+        // OIDC and its people are left out: a forged issuer would grant logins.
+        accounts: state.accounts().filter(|it| it.person.is_none()).map(|it| account(it)).collect(),
     });
     saved
 }

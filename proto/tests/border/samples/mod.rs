@@ -9,6 +9,7 @@ pub mod backups;
 pub mod notifications;
 pub mod updates;
 mod shutdown;
+pub mod oidc;
 mod site;
 mod repairs;
 pub mod catalogue_and_folders;
@@ -420,6 +421,7 @@ pub fn commands() -> Vec<(String, Command)> {
         ("repair", repairs::commands(node, container)),
         ("network", [catalogue_and_folders::interfaces(node, container), site::networks(node, container)].concat()),
         ("site_change", site::commands()),
+        ("oidc", oidc::commands()),
         ("typed_reason", vec![Command::AbortHandover { container, epoch, reason: typed_reason() }]),
         (
             "note_template_brought",
@@ -524,12 +526,18 @@ pub fn entries() -> Vec<(String, Entry)> {
 
 fn token(other: Option<SecretHash>) -> AccountToken {
     let expires = other.map(|_| WallTime(1_790_000_009_000));
-    AccountToken { secret: SecretHash(7 << 100), label: "laptop".into(), created: WallTime(1_790_000_000_000), expires }
+    AccountToken {
+        secret: SecretHash(7 << 100),
+        label: "laptop".into(),
+        created: WallTime(1_790_000_000_000),
+        expires,
+        ends_with: None,
+    }
 }
 
 pub fn accounts() -> [Account; 4] {
     let roles = [AccountRole::Metrics, AccountRole::Viewer, AccountRole::Operator, AccountRole::Admin];
-    roles.map(|role| Account { name: name(&role.to_string()), role, tokens: [token(None)].into() })
+    roles.map(|role| Account { name: name(&role.to_string()), role, tokens: [token(None)].into(), person: None })
 }
 
 pub fn join_tokens() -> [JoinToken; 2] {

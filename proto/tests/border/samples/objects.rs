@@ -210,6 +210,7 @@ pub fn state() -> State {
         accounts: Default::default(),
         join_tokens: Default::default(),
         authorities: Default::default(),
+        oidc: None,
         containers: containers().into_iter().map(|container| (container.id, Arc::new(container))).collect(),
         statuses: observed.enumerate().map(status).collect(),
         templates: [TemplateKind::Os, TemplateKind::Application]

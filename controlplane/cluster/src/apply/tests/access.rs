@@ -14,7 +14,7 @@ const ALICE: SecretHash = SecretHash(1 << 96);
 const DOOR: SecretHash = SecretHash(2 << 96);
 
 fn token(secret: SecretHash, expires: Option<WallTime>) -> AccountToken {
-    AccountToken { secret, label: "laptop".into(), created: WallTime(0), expires }
+    AccountToken { secret, label: "laptop".into(), created: WallTime(0), expires, ends_with: None }
 }
 
 fn with_alice() -> TestCluster {

@@ -4,6 +4,7 @@ mod fencing;
 mod containers;
 mod failures;
 mod access;
+mod oidc;
 mod changes;
 mod checks_hold;
 mod handover;

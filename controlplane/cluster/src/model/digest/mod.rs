@@ -87,6 +87,7 @@ pub(crate) enum Table {
     /// Absent while it has its default.
     Site,
     Lun,
+    Oidc,
 }
 
 /// The fields that exist once.

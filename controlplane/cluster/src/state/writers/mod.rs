@@ -130,6 +130,13 @@ impl State {
         }
     }
 
+    pub(crate) fn set_oidc(&mut self, oidc: Option<crate::Oidc>) {
+        oidc.iter().for_each(|new| self.derived.hash.add(Table::Oidc, &(), new));
+        if let Some(old) = std::mem::replace(&mut self.persistent.oidc, oidc.map(Arc::new)) {
+            self.derived.hash.remove(Table::Oidc, &(), &old);
+        }
+    }
+
     pub(crate) fn set_authorities(&mut self, authorities: Authorities) {
         let old = std::mem::replace(&mut self.persistent.authorities, Arc::new(authorities));
         if *old != Authorities::default() {
@@ -351,6 +358,7 @@ impl Derived {
         if *persistent.authorities != Authorities::default() {
             hash.add(Table::Authorities, &(), &persistent.authorities);
         }
+        persistent.oidc.iter().for_each(|oidc| hash.add(Table::Oidc, &(), oidc));
         persistent.accounts.values().for_each(|account| derived.enter_account(account));
         persistent.groups.values().for_each(|group| derived.enter_group(group));
         derived.copies.extend(persistent.mirrors.values().flat_map(|mirror| mirrors::copies_of(mirror)));
