@@ -2,19 +2,21 @@
 
 import { execFile, execFileSync, spawnSync } from 'node:child_process';
 import { appendFileSync, copyFileSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
+import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { delimiter, join } from 'node:path';
 import { afterEach, beforeEach } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
 import { chromium } from 'playwright-core';
 /** @import { Browser, BrowserContextOptions, Page } from 'playwright-core' */
 
 export const ROOT = fileURLToPath(new URL('../..', import.meta.url));
-const CTL = join(process.env.QUORATE_BIN_DIR ?? join(ROOT, 'target/debug'), 'quoratectl');
+export const CTL = join(process.env.QUORATE_BIN_DIR ?? join(ROOT, 'target/debug'), 'quoratectl');
 
 /** @param {string} program */
-const onPath = (program) => (process.env.PATH ?? '').split(delimiter).map((folder) => join(folder, program)).find(existsSync);
+export const onPath = (program) => (process.env.PATH ?? '').split(delimiter).map((folder) => join(folder, program)).find(existsSync);
 
 /** Whether containers can have a root and an init of their own on this machine. */
 export const runsSystems = process.getuid?.() === 0 && Boolean(onPath('crun') && onPath('busybox'));
@@ -76,18 +78,30 @@ export async function refused(page, values, expected) {
   await field.getByRole('alert').getByText(expected).waitFor();
 }
 
+/** Repeats `attempt` until it succeeds, for at most a minute. @template T @param {() => Promise<T>} attempt @returns {Promise<T>} */
+export const eventually = (attempt, end = Date.now() + 60_000) =>
+  attempt().catch((error) => (Date.now() < end ? sleep(200).then(() => eventually(attempt, end)) : Promise.reject(error)));
+
+/** @returns {Promise<number>} */
+export const freePort = () => new Promise((resolve) => {
+  const server = createServer().listen(0, '127.0.0.1', () => {
+    const { port } = Object(server.address());
+    server.close(() => resolve(port));
+  });
+});
+
 /** Reports a test that cannot run on this machine. @param {string} what @param {string} why */
 export function notRun(what, why) {
   if (process.env.QUORATE_NOT_RUN) appendFileSync(process.env.QUORATE_NOT_RUN, `NOT RUN: ${what}: ${why}\n`);
   return why;
 }
 
-/** @param {string[]} [more] Further flags. */
-export function launch(more = []) {
+/** @param {string[]} [more] Further flags. @param {NodeJS.ProcessEnv} [env] */
+export function launch(more = [], env = process.env) {
   const args = ['--disable-gpu', '--disable-quic', '--no-first-run', '--disable-background-networking', '--disable-component-update', '--disable-sync', '--no-proxy-server'];
-  const executablePath = process.env.QUORATE_CHROMIUM ?? onPath('chromium') ?? onPath('chromium-browser');
+  const executablePath = env.QUORATE_CHROMIUM ?? onPath('chromium') ?? onPath('chromium-browser');
   // Chromium has no sandbox for root.
-  return chromium.launch({ executablePath, args: [...args, ...more], chromiumSandbox: process.getuid?.() !== 0 });
+  return chromium.launch({ executablePath, env, args: [...args, ...more], chromiumSandbox: process.getuid?.() !== 0 });
 }
 
 /**
@@ -143,8 +157,12 @@ export class PracticeCluster {
   }
 
   /** Runs `quoratectl` as administrator, and returns its output. @param {string[]} words */
-  async ctl(...words) {
-    const access = this.token ? { QUORATE_TOKEN: this.token } : { QUORATE_SERVERS: this.servers.join(',') || undefined };
+  ctl(...words) {
+    return this.ctlWith(this.token ? { QUORATE_TOKEN: this.token } : { QUORATE_SERVERS: this.servers.join(',') || undefined }, ...words);
+  }
+
+  /** @param {NodeJS.ProcessEnv} access @param {string[]} words */
+  async ctlWith(access, ...words) {
     const env = { ...process.env, HOME: this.folder, QUORATE_DEV_DIR: this.dir, ...access };
     return (await promisify(execFile)(CTL, words, { env })).stdout;
   }
