@@ -13,9 +13,7 @@ use crate::session::Session;
 #[derive(Subcommand)]
 pub enum Oidc {
     /// Turns OIDC on, or changes the provider's settings. Omitted options keep their values
-    #[command(after_help = "Example:\n  quoratectl oidc set --issuer https://id.example.org/realms/staff \\\n    \
-                            --client-id quorate --client-secret-file secret.txt \\\n    \
-                            --redirect-url https://cluster.example.org:7440/")]
+    #[command(after_help = "The first time, it needs --issuer, --client-id and --redirect-url.")]
     Set(Settings),
     /// Shows the provider and the mappings
     #[command(aliases = ["list", "ls"])]

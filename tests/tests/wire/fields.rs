@@ -12,9 +12,9 @@ macro_rules! protos {
 
 const PUBLIC: &[(&str, &str)] = protos!("v1": "common" "dashboard" "access" "cluster" "nodes" "containers" "templates" "storages" "networks"
     "services" "disks" "events" "manifests" "validation" "plans" "groups" "backups" "backup_targets" "notifications" "folders"
-    "upkeep" "shutdown" "operations");
+    "upkeep" "shutdown" "operations" "oidc");
 const INNER: &[(&str, &str)] = protos!("wire/v1": "model" "services" "disks" "backups" "volumes" "notifications" "log" "snapshot" "agent" "peer" "transfer"
-    "rebalancing_and_updates" "shutdown" "repairs" "site");
+    "rebalancing_and_updates" "shutdown" "repairs" "site" "san" "oidc");
 
 pub fn source(file: &str) -> &'static str {
     INNER.iter().find(|(name, _)| *name == file).expect("a proto").1
