@@ -25,7 +25,7 @@ Exit codes:
   7  `apply --exit-code` has found differences
 `status` and `alarms` have codes for monitors behind --exit-code.
 `container exec` ends with the exit code of its program: 127 if there is no such program, 126 if it
-cannot be executed.
+cannot be executed. With --exit-255 every failure of `exec` itself but a wrong command line is 255.
 
 Errors are printed on standard error; with -o json or yaml as a problem (RFC 9457) whose `reason`
 never changes.";

@@ -172,9 +172,16 @@ pub fn main() -> ExitCode {
         Command::Dev(dev) => dev::before_threads(dev),
         _ => None,
     };
+    let exit_255 = match &cli.command {
+        Command::Exec(exec) | Command::Container(container::Container::Exec(exec)) => exec.exit_255,
+        _ => false,
+    };
     match before_threads.unwrap_or_else(|| in_runtime(cli)) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => errors::report(&error, format).into(),
+        Err(error) => {
+            let code = errors::report(&error, format);
+            if exit_255 && !error.is::<errors::Exited>() { 255 } else { code }.into()
+        }
     }
 }
 

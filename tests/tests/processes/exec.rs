@@ -328,6 +328,45 @@ fn the_client_says_what_has_ended_its_program() {
 }
 
 #[test]
+fn exit_255_is_never_the_code_of_the_program() {
+    let Some(cluster) = with_runtime("exec-255", "process") else { return };
+    for (script, plain, reserved) in
+        [("true", 0, 0), ("exit 5", 5, 5), ("kill -9 $$", 137, 137), ("exit 255", 255, 254)]
+    {
+        let code = |option: &[&str]| ask(&cluster, 0, &[&["exec"], option, &["web", "sh", "-c", script]].concat()).code;
+        assert_eq!((code(&[]), code(&["--exit-255"])), (Some(plain), Some(reserved)), "{script}");
+    }
+    let fails = |cluster: &Cluster, line: &str, says: &str| {
+        let ended = ask(
+            cluster,
+            0,
+            &["container", "exec", "--exit-255"].into_iter().chain(line.split(' ')).collect::<Vec<_>>(),
+        );
+        assert!(ended.code == Some(255) && ended.err.contains(says), "{line}: {ended:?}");
+    };
+    fails(&cluster, "nobody true", "there is no container nobody");
+    fails(&cluster, "web no-such-program", "no-such-program");
+    fails(&cluster, "--token nonsense web true", "token");
+
+    let sleeper = |cluster: &Cluster| {
+        let mut client = speak(cluster, 0, &["exec", "--exit-255", "web", "sh", "-c", "echo; exec sleep 300"]);
+        client.stdout.as_mut().expect("it is piped").read_exact(&mut [0]).expect("the program runs");
+        client
+    };
+    let client = sleeper(&cluster);
+    assert_eq!(ask(&cluster, 0, &["container", "stop", "web", "--wait"]).code, Some(0));
+    let (code, said) = end_of(client);
+    assert!(code == Some(255) && said.contains("because web was stopped"), "{code:?} {said}");
+    fails(&cluster, "web true", "web is not running");
+
+    assert_eq!(ask(&cluster, 0, &["container", "start", "web", "--wait"]).code, Some(0));
+    let client = sleeper(&cluster);
+    cluster.members[0].signal(rustix::process::Signal::KILL);
+    let (code, said) = end_of(client);
+    assert!(code == Some(255) && said.contains("the member that carried it is gone"), "{code:?} {said}");
+}
+
+#[test]
 #[ignore = "tests/group processes-long"]
 fn a_program_that_ignores_the_loss_of_its_caller_is_killed_after_a_minute() {
     let Some(cluster) = with_runtime("exec-deaf", "crun") else { return };

@@ -41,6 +41,9 @@ pub struct Exec {
     /// Connect standard input to the program; on a terminal, give it a terminal too
     #[arg(short, long)]
     interactive: bool,
+    /// Exit with 255 if the program could not be started, or was lost or ended with its container; its own 255 becomes 254
+    #[arg(long)]
+    pub exit_255: bool,
     #[command(flatten)]
     shell: Shell,
     /// Program to run; all words after it are its arguments [default: the login shell of the user]
@@ -90,19 +93,19 @@ pub struct Logs {
 impl Exec {
     /// Returns the order to run `command` as root, with standard input.
     pub(super) fn in_rescue(container: String, command: Vec<String>) -> Exec {
-        Exec { interactive: true, shell: Shell { container, ..Shell::default() }, command }
+        Exec { interactive: true, exit_255: false, shell: Shell { container, ..Shell::default() }, command }
     }
 }
 
 impl From<Shell> for Exec {
     fn from(shell: Shell) -> Exec {
-        Exec { interactive: true, shell, command: Vec::new() }
+        Exec { interactive: true, exit_255: false, shell, command: Vec::new() }
     }
 }
 
 /// Runs the program. Errs with [`Exited`] if its exit code is not 0.
 pub async fn exec(session: &Session, asked: Exec) -> Result<()> {
-    let container = asked.shell.container.clone();
+    let (container, exit_255) = (asked.shell.container.clone(), asked.exit_255);
     let interactive = asked.interactive || asked.command.is_empty();
     let for_people = !session.format.is_for_programs();
     let on_terminal = interactive && for_people && io::stdin().is_terminal() && io::stdout().is_terminal();
@@ -122,7 +125,12 @@ pub async fn exec(session: &Session, asked: Exec) -> Result<()> {
     let (before, code) = tokio::join!(exec_end::look(session, &container), relay(session, &container, replies));
     drop(raw);
     let code = code?;
-    if for_people && let Some(cause) = exec_end::cause(session, &container, before, code).await {
+    if (for_people || exit_255)
+        && let Some(cause) = exec_end::cause(session, &container, before, code).await
+    {
+        if exit_255 {
+            return Err(CliError::refused(format!("the program was ended because {cause}"), "").into());
+        }
         eprintln!("note: the program was ended because {}", escaped(&cause));
     }
     if !interactive && has_unread_pipe() {
@@ -130,6 +138,7 @@ pub async fn exec(session: &Session, asked: Exec) -> Result<()> {
     }
     match code {
         0 => Ok(()),
+        255 if exit_255 => Err(Exited(254).into()),
         code => Err(Exited(code).into()),
     }
 }
@@ -216,7 +225,7 @@ fn type_on(say: &mpsc::Sender<v1::ExecRequest>, on_terminal: bool) {
 }
 
 fn start(asked: Exec, terminal: Option<v1::TerminalSize>) -> v1::ExecStart {
-    let Exec { interactive: _, shell: Shell { container, env, workdir, user }, command } = asked;
+    let Exec { interactive: _, exit_255: _, shell: Shell { container, env, workdir, user }, command } = asked;
     let mut environment: HashMap<String, String> = env.into_iter().collect();
     if let (Some(_), Ok(kind)) = (&terminal, std::env::var("TERM")) {
         environment.entry("TERM".to_owned()).or_insert(kind);
