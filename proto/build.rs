@@ -104,6 +104,12 @@ fn methods(api: &protox::Compiler) -> String {
             if request.get_field_by_name("request_id").is_some() && !ID_UNUSED.contains(&request.name()) {
                 requests += "fn request_id(&mut self) -> Option<&mut String> { Some(&mut self.request_id) }\n";
             }
+            if request.get_field_by_name("update_mask").is_some()
+                && let Some(object) = request.fields().find_map(|field| field.kind().as_message().cloned())
+            {
+                let mask = format!("self.update_mask = crate::convert::mask::known_fields({:?});", object.full_name());
+                requests += &format!("fn mask_known_fields(&mut self) {{ {mask} }}\n");
+            }
             if request.get_field_by_name("consistent").is_some() {
                 requests += "fn insist_on_majority(&mut self) { self.consistent = true; }\n";
             }

@@ -1,6 +1,6 @@
 // The actions that each object offers in its present state. Each shows first what it will do, then its progress.
 
-import { call, requestId } from './api.js';
+import { call, requestId, update } from './api.js';
 import { h } from './dom.js';
 import { form, order } from './form.js';
 import { live } from './live.js';
@@ -51,7 +51,7 @@ export function rareActions(it) {
   /** @type {Field} */
   const reason = (value, onchange) => h('label', {}, 'Reason', h('input', { value, onchange, maxlength: 200 }));
   const protect = (/** @type {string} */ requestId) =>
-    call('PUT /v1/containers/{spec.name}', { requestId, spec: { ...it.spec, protected: !it.spec?.protected }, ifRevision: it.revision });
+    update('PUT /v1/containers/{spec.name}', { requestId, spec: { ...it.spec, protected: !it.spec?.protected }, ifRevision: it.revision }, [{ protected: true }]);
   const storage = it.spec?.storage ?? '';
   const undo = `This can be undone under Leftovers of storage ${storage}, as long as the container's files are still there.`;
   const leave = () => (location.hash = `${address('storages', storage)}?node=${it.assignment?.node ?? it.home}`);

@@ -64,6 +64,23 @@ export function call(route, request, patienceMs = PATIENCE_MS) {
   return send(route, request ?? {}, AbortSignal.timeout(patienceMs)).then((it) => it.json()).catch(unreachable);
 }
 
+/** Sends a whole definition, of which only the fields in `masked` change: a newer leader may know more than this page.
+ * @template {keyof Api.Routes} R
+ * @param {R} route @param {Api.Asked<Api.Routes[R][0]>} request @param {object[]} masked */
+export const update = (route, request, masked, patienceMs = 20_000) =>
+  call(route, { ...request, updateMask: [...new Set(masked.flatMap((it) => paths('', it)))] }, patienceMs).catch((problem) => {
+    // Older members refuse a mask.
+    if (/^update_?mask/i.test(problem.field)) return call(route, request, patienceMs);
+    throw problem;
+  });
+
+/** Returns the paths of the fields in `value`. @param {string} path @param {any} value @returns {string[]} */
+function paths(path, value) {
+  const inner = typeof value !== 'object' || !value || /(environment|annotations)$/.test(path) ? [] : Object.entries(value);
+  const found = inner.flatMap(([name, it]) => (it === undefined ? [] : paths(Array.isArray(value) ? path : path ? `${path}.${name}` : name, it)));
+  return found.length || !path ? found : [path];
+}
+
 /** Returns the items of all pages.
  * @template {{page?: Api.PageReply}} R @template T
  * @param {(request: {page: Api.PageRequest}) => Promise<R>} ask @param {(reply: R) => T[]} items */

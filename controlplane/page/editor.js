@@ -1,6 +1,6 @@
 // The manifest of a container as an editor: it shows what a change would do, and then makes it.
 
-import { call, requestId } from './api.js';
+import { call, requestId, update } from './api.js';
 import { h } from './dom.js';
 import { refresh } from './live.js';
 import { difference, saveButton, yaml } from './manifest.js';
@@ -35,20 +35,21 @@ export function editor(route) {
     }
     return card('Manifest', quiet('Edit the text, then review the plan. Nothing happens before you confirm it.'), area,
       Number(revision) < Number(it.revision) && h('p.note.warn', { role: 'alert' }, 'The container has changed since you began to edit. Discard your edits to see the new version.'),
-      h('div.buttons', {}, buttons([['Show the plan', true, () => plan(spec.name, area.value, revision, rebase, forget)], ['Discard edits', true, forget]]),
+      h('div.buttons', {}, buttons([['Show the plan', true, () => plan(it.spec ?? spec, area.value, revision, rebase, forget)], ['Discard edits', true, forget]]),
         saveButton(spec.name, () => area.value)));
   };
 }
 
-/** @param {string} name @param {string} text @param {string} ifRevision
+/** @param {Api.ContainerSpec} before @param {string} text @param {string} ifRevision
  * @param {(revision: string) => unknown} rebase Takes the revision of the user's own change, which is no conflict. @param {() => unknown} done */
-async function plan(name, text, ifRevision, rebase, done) {
+async function plan(before, text, ifRevision, rebase, done) {
+  const { name } = before;
   const dialog = new Dialog(`Change ${name}`);
   dialog.show(quiet('Planning…'), false);
   try {
     const spec = await readContainer(text);
     if (spec.name !== name) throw new Error('The name cannot be changed here. Use "Rename" in the summary.');
-    const { changes: [{ fields, problem, kind }] } = await call('POST /v1/manifest:plan', { manifest: { containers: [spec] } });
+    const { changes: [{ fields, problem, kind }] } = await update('POST /v1/manifest:plan', { manifest: { containers: [spec] } }, [{ containers: [before, spec] }]);
     if (problem) throw new Error([problem.field.replace(/^containers\[0\]\.?/, ''), problem.message, problem.hint].filter(Boolean).join(': '));
     if (kind === 'CHANGE_KIND_NONE' && !fields.length) return dialog.show(quiet('This changes nothing.'), false, 'Close');
     let [restart, id] = [false, requestId()];
@@ -63,7 +64,7 @@ async function plan(name, text, ifRevision, rebase, done) {
     const apply = async () => {
       // Limits in a definition wait for a start, so without a restart they have a call of their own.
       const request = { requestId: id, spec: restart ? spec : { ...spec, resources: undefined }, restart, ifRevision };
-      ifRevision = (await call('PUT /v1/containers/{spec.name}', request, 20_000)).revision;
+      ifRevision = (await update('PUT /v1/containers/{spec.name}', request, [before, spec])).revision;
       id = requestId();
       rebase(ifRevision);
       if (restart || !limits.length) return;

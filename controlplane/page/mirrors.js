@@ -1,6 +1,6 @@
 // The copies of mirrored volumes: where they are, which volumes lack one, and how far the repair is.
 
-import { call } from './api.js';
+import { all, call } from './api.js';
 import { h } from './dom.js';
 import { lazily, live } from './live.js';
 import { badge, card, link, prose, quiet, table } from './parts.js';
@@ -11,7 +11,7 @@ import { clock, count, sentence } from './words.js';
 export const COPY_ALARMS = ['mirror-degraded', 'mirror-unusable'];
 
 const troubled = lazily(async () => {
-  const { storages } = await call('GET /v1/storages', { page: { size: 1000 } });
+  const storages = await all('storages');
   const replies = await Promise.all(storages.filter((it) => it.mirror).map(({ name }) => call('GET /v1/storages/{storage}', { storage: name })));
   return replies.flatMap(({ storage }) => storage?.mirrors.filter((it) => it.alarm) ?? []);
 }, 900);

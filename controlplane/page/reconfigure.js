@@ -1,6 +1,6 @@
 // The forms that change a container: its resources, networks, health checks, backups, name and storage, and its clone.
 
-import { all, call } from './api.js';
+import { all, call, update } from './api.js';
 import { adding, form, linesOf, listOf, readValues, wrong } from './form.js';
 import { scalar } from './manifest.js';
 import { address } from './parts.js';
@@ -19,7 +19,8 @@ const read = async (container) => /** @type {Container} */ ((await call('GET /v1
 /** Changes parts of a definition, unless somebody else has changed it meanwhile.
  * @param {Container} it @param {Partial<Api.ContainerSpec>} parts @param {Job} job */
 async function apply({ spec, revision }, parts, job, restart = false) {
-  await call('PUT /v1/containers/{spec.name}', { requestId: job.id(), spec: { ...spec, resources: undefined, ...parts }, restart, ifRevision: revision }, 20_000);
+  const before = Object.fromEntries(Object.entries(spec).filter(([name]) => name in parts));
+  await update('PUT /v1/containers/{spec.name}', { requestId: job.id(), spec: { ...spec, resources: undefined, ...parts }, restart, ifRevision: revision }, [before, parts]);
 }
 
 /** Returns the size that a volume has now; 0 if it has none. `size_in_force` in ctl/src/commands/container/set.rs does the same.

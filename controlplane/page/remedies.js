@@ -2,7 +2,7 @@
 
 import { act, backUp, verify } from './actions.js';
 import { alarmKind } from './alarms.js';
-import { call } from './api.js';
+import { call, update } from './api.js';
 import { h } from './dom.js';
 import { form, order, readValues, wrong } from './form.js';
 import { isAdmin } from './live.js';
@@ -84,7 +84,7 @@ const growDisk = (name) => form(`Grow disk ${name}`, async () => {
     async submit({ size }, job) {
       const { disks: [{ sizeBytes }] } = await readValues({ disks: [{ name, size }] });
       if (Number(sizeBytes) < Number(disk.sizeBytes)) throw wrong('size', 'a disk cannot shrink');
-      await call('PUT /v1/disks/{disk.name}', { requestId: job.id(), disk: { name, sizeBytes, storage: disk.storage, mode: disk.mode, together: disk.together } });
+      await update('PUT /v1/disks/{disk.name}', { requestId: job.id(), disk: { name, sizeBytes, storage: disk.storage, mode: disk.mode, together: disk.together } }, [{ sizeBytes }]);
       return h('p', {}, `${name} grows to ${bytes(sizeBytes)} when it is mounted the next time.`, disk.holder && [' Stop and start ', link('containers', disk.holder), ' for that.']);
     },
   };

@@ -1,6 +1,6 @@
 // The forms of a backup target: adding one, its schedule and its password.
 
-import { call } from './api.js';
+import { call, update } from './api.js';
 import { faultsOf } from './findings.js';
 import { ensureNew, form, readValues, secret, wrong } from './form.js';
 import { scalar } from './manifest.js';
@@ -74,7 +74,7 @@ export const changeSchedule = ({ name, address, schedule: old }) => form(`Change
   fields: () => SCHEDULE,
   async submit(values, job) {
     const schedule = { ...old, ...await readSchedule(values) };
-    await call('PUT /v1/backupTargets/{target.name}', { requestId: job.id(), target: { name, address, schedule } }, 120_000);
+    await update('PUT /v1/backupTargets/{target.name}', { requestId: job.id(), target: { name, address, schedule } }, [{ schedule: old }, { schedule }], 120_000);
   },
 });
 

@@ -140,8 +140,8 @@ impl Sessions {
         let (words, heard) = mpsc::channel(WORDS_MAX);
         open.agent_tasks.insert(id, words);
         open.talks.extend(exec_stream.map(|exec_stream| (id, exec_stream)));
-        work.into_iter().for_each(|work| table.long_tasks.begin(id, node, work));
-        Ok(Awaited { sessions: self.clone(), node, id, heard })
+        let operation = work.map(|work| table.long_tasks.begin(id, node, work)).unwrap_or_default();
+        Ok(Awaited { sessions: self.clone(), node, id, operation, heard })
     }
 
     pub(crate) fn long_tasks(&self) -> LongTasks {
@@ -251,6 +251,8 @@ pub struct Awaited {
     sessions: Sessions,
     node: NodeId,
     id: u64,
+    /// Id of its operation; empty for a short task.
+    pub operation: String,
     heard: mpsc::Receiver<Report>,
 }
 

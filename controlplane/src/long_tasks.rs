@@ -31,7 +31,8 @@ pub fn work_of(what: &What) -> Option<String> {
 }
 
 impl LongTasks {
-    pub fn begin(&mut self, number: u64, node: NodeId, work: String) {
+    /// Returns the id of the operation.
+    pub fn begin(&mut self, number: u64, node: NodeId, work: String) -> String {
         let begun_unix_ms = clock::wall().0 as i64;
         let operation = v1::Operation {
             // Every leader counts from 1.
@@ -44,9 +45,11 @@ impl LongTasks {
             on_cancel: "the command that waits for it fails".to_owned(),
             ..Default::default()
         };
+        let id = operation.id.clone();
         self.0.insert(number, (node, operation));
         let surplus = self.0.len().saturating_sub(KEPT);
         self.0.extract_if(.., |_, (_, it)| it.ended_unix_ms != 0).take(surplus).for_each(drop);
+        id
     }
 
     /// Takes a message of the agent; `None` says that nobody waits for the task any more.

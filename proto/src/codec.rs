@@ -7,7 +7,7 @@ use prost::Message;
 use prost::bytes::{Buf, BufMut, Bytes};
 use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
-use tonic_prost::ProstCodec;
+use tonic_prost::{ProstCodec, ProstDecoder};
 
 /// Most messages fit into this. The buffer grows for others.
 const BUFFER_BYTES: usize = 512;
@@ -32,14 +32,31 @@ where
     type Encode = T;
     type Decode = U;
     type Encoder = <ProstCodec<T, U> as Codec>::Encoder;
-    type Decoder = <ProstCodec<T, U> as Codec>::Decoder;
+    type Decoder = Counting<U>;
 
     fn encoder(&mut self) -> Self::Encoder {
         ProstCodec::<T, U>::raw_encoder(BufferSettings::new(BUFFER_BYTES, HAND_ON_BYTES))
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        ProstCodec::<T, U>::raw_decoder(BufferSettings::new(BUFFER_BYTES, HAND_ON_BYTES))
+        Counting(ProstCodec::<T, U>::raw_decoder(BufferSettings::new(BUFFER_BYTES, HAND_ON_BYTES)))
+    }
+}
+
+/// Decodes `U`, unless it is a request with too many entries.
+pub struct Counting<U>(ProstDecoder<U>);
+
+impl<U: Message + Default> Decoder for Counting<U> {
+    type Item = U;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
+        crate::check_entries::<U>(buffer.chunk())?;
+        self.0.decode(buffer)
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        self.0.buffer_settings()
     }
 }
 

@@ -57,6 +57,8 @@ mod google {
 #[cfg(feature = "services")]
 mod codec;
 #[cfg(feature = "services")]
+mod entries;
+#[cfg(feature = "services")]
 pub mod methods;
 #[cfg(feature = "services")]
 mod needs;
@@ -69,6 +71,8 @@ mod unary;
 
 #[cfg(feature = "services")]
 pub use codec::Verbatim;
+#[cfg(feature = "services")]
+pub use entries::check_entries;
 #[cfg(feature = "services")]
 pub use needs::{Needs, WITHOUT_LOGIN_BYTES, all_needs, needs};
 #[cfg(feature = "services")]

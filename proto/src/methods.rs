@@ -17,6 +17,10 @@ pub trait Ask: Clone + Message {
         None
     }
 
+    /// Sets the field mask, if there is one, to the fields that this version knows. Those of later versions then keep
+    /// their values, and a member that ignores the mask does the same as one that obeys it.
+    fn mask_known_fields(&mut self) {}
+
     /// Asks for a refusal instead of old data while there is no majority, if this is a read.
     fn insist_on_majority(&mut self) {}
 }

@@ -25,9 +25,10 @@ where
 {
     let method = Method(Box::new(move |call| {
         let (metadata, extensions, bytes) = call.into_parts();
-        let answered = Q::decode(bytes).map(|request| method.call(Request::from_parts(metadata, extensions, request)));
+        let answered =
+            decode::<Q>(bytes).map(|request| method.call(Request::from_parts(metadata, extensions, request)));
         Box::pin(async move {
-            let (metadata, reply, extensions) = answered.map_err(unreadable)?.await?.into_parts();
+            let (metadata, reply, extensions) = answered?.await?.into_parts();
             Ok(Response::from_parts(metadata, reply.encode_to_vec().into(), extensions))
         })
     }));
@@ -40,6 +41,11 @@ async fn serve_encoded<B: http_body::Body<Error: Into<StdError> + Send> + Send +
     (request_max, reply_max): (Option<usize>, Option<usize>),
 ) -> http::Response<Body> {
     Grpc::new(Verbatim).apply_max_message_size_config(request_max, reply_max).unary(method, call).await
+}
+
+fn decode<Q: Message + Default>(bytes: Bytes) -> Result<Q, Status> {
+    crate::check_entries::<Q>(&bytes)?;
+    Q::decode(bytes).map_err(unreadable)
 }
 
 /// gRPC's list of status codes gives INTERNAL to a request that cannot be parsed.

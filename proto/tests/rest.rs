@@ -148,7 +148,7 @@ impl ContainerService for Mirror {
     async fn create(&self, call: Call<v1::CreateContainerRequest>) -> Result<Reply<v1::CreateContainerReply>, Status> {
         let spec = call.into_inner().spec.unwrap_or_default();
         let revision = spec.resources.unwrap_or_default().memory_bytes;
-        Ok(Reply::new(v1::CreateContainerReply { container: spec.name, revision, spec: None, changed: None }))
+        Ok(Reply::new(v1::CreateContainerReply { container: spec.name, revision, ..Default::default() }))
     }
     async fn batch_create(
         &self,
@@ -303,7 +303,8 @@ async fn query_path_body_and_headers_reach_the_service() {
     let events = ask("GET", "/v1/events?filter.kinds=a&filter.kinds=b", "").await.1;
     assert_eq!((&events["events"][0]["kind"], &events["events"][1]["kind"]), (&json!("a"), &json!("b")));
     let created = r#"{"spec":{"name":"web","resources":{"memory_bytes":5}}}"#;
-    assert_eq!(ask("POST", "/v1/containers", created).await, (200, json!({"container": "web", "revision": "5"})));
+    let reply = json!({"container": "web", "revision": "5", "reference": "", "operations": []});
+    assert_eq!(ask("POST", "/v1/containers", created).await, (200, reply));
     assert_eq!(ask("POST", "/v1/containers:batchCreate", "{}").await, (200, json!({"results": []})));
     let stopped = ask("POST", "/v1/containers/web:stop", r#"{"requestId":"r"}"#).await;
     assert!(stopped.1["detail"].as_str().is_some_and(|text| text.contains(r#"container: "web""#)), "{stopped:?}");

@@ -135,6 +135,12 @@ pub const OIDC: u32 = 18;
 /// Storages of kind san, with the keys and extents of their LUNs.
 pub const SAN: u32 = 18;
 
+/// Sessions of request ids that are in use outlast newer ones.
+pub const SESSION_USE: u32 = 18;
+
+/// Every leader obeys the field mask of a request.
+pub const MASKS: u32 = 18;
+
 /// The highest level that this build reads.
 pub const NEWEST: u32 = 18;
 

@@ -133,13 +133,11 @@ fn status(state: &State, asked: &v1::BackupStatusRequest) -> Result<v1::BackupSt
     let targets = state.backups().targets.values().filter(|it| only.is_none_or(|only| only.name == it.name));
     let found =
         targets.flat_map(|target| all.iter().map(move |subject| (key(&target.name, *subject), target, *subject)));
-    let mut found: Vec<_> =
-        found.filter(|it| page.after.as_ref().is_none_or(|after| it.0 > *after)).take(page.size + 1).collect();
-    let page = Some(page.cut(&mut found, |it| it.0.clone()));
-    let coverage = found
-        .into_iter()
-        .map(|(_, target, it)| view::coverage(state, target, it, !scheduled.contains(&it), clock::cluster_time(state)));
-    Ok(v1::BackupStatusReply { coverage: coverage.collect(), page, revision: state.revision().0, no_majority: None })
+    let found = found.filter(|it| page.after.as_ref().is_none_or(|after| it.0 > *after));
+    let (coverage, page) = page.fill(found.map(|(key, target, it)| {
+        (key, view::coverage(state, target, it, !scheduled.contains(&it), clock::cluster_time(state)))
+    }));
+    Ok(v1::BackupStatusReply { coverage, page, revision: state.revision().0, no_majority: None })
 }
 
 async fn runs(active: Arc<ActiveMember>, asked: v1::ListRunsRequest) -> Result<v1::ListRunsReply, Failure> {
@@ -149,9 +147,8 @@ async fn runs(active: Arc<ActiveMember>, asked: v1::ListRunsRequest) -> Result<v
     let fits = |run: &&Arc<cluster::Run>| run.number > after && [0, run.asked.0].contains(&asked.asked_revision);
     let mut found: Vec<_> = ended.chain(state.backups().runs.values()).filter(fits).collect();
     found.sort_by_key(|run| run.number);
-    found.truncate(page.size + 1);
-    let page = Some(page.cut(&mut found, |run| run.number.to_string()));
-    let runs = found.into_iter().map(|run| active.runs.complete(&active.hindrances, view::run(&state, run))).collect();
+    let shown = |run| active.runs.complete(&active.hindrances, view::run(&state, run));
+    let (runs, page) = page.fill(found.into_iter().map(|run| (run.number, shown(run))));
     Ok(v1::ListRunsReply { runs, page, revision: state.revision().0 })
 }
 
@@ -193,7 +190,7 @@ async fn files(
     let order = backup_task::What::ListFiles(wire::ListFiles { backup, path, disk, after, limit });
     let done = ask_any(&active, &state, &target.repository, order).await?;
     let mut reply = v1::ListBackupFilesReply::decode(done.files).unwrap_or_default();
-    reply.page = Some(page.cut(&mut reply.files, |file| file.name.clone()));
+    (reply.files, reply.page) = page.fill(reply.files.into_iter().map(|file| (file.name.clone(), file)));
     Ok(reply)
 }
 

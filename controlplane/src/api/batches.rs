@@ -18,10 +18,12 @@ use tokio::time::Instant;
 use tokio_stream::StreamExt;
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use crate::events::operations::begun_at;
 use crate::rpc::error::{self, status};
 use crate::rpc::forwarding::CallContext;
 use crate::rpc::gateway::{self, Failure, Gateway, Repeat, forgotten, identify, only_id};
 use crate::rpc::limits::{self, Paces, client_of};
+use crate::rpc::mutations::ensure_masks;
 use crate::runtime::{CapacityHold, Handle, applied};
 
 /// Maximum number of items in a batch.
@@ -30,10 +32,10 @@ const BATCH_MAX: usize = 1_000;
 /// clients.
 pub(super) const UNDER_WAY: usize = 1_024;
 
-/// Returns the id of the container that an outcome is about; empty if there is none.
-pub(super) fn container_of(done: &Done) -> String {
+/// Returns the id of the container that an outcome is about, and its reference; empty if there is none.
+pub(super) fn container_of(done: &Done) -> (String, String) {
     match done {
-        Done::Container(container) => container.to_string(),
+        Done::Container(container) => (container.to_string(), format!("@{container}")),
         Done::Nothing
         | Done::Member(_)
         | Done::Node(_)
@@ -41,7 +43,7 @@ pub(super) fn container_of(done: &Done) -> String {
         | Done::Service(_)
         | Done::Disk(_)
         | Done::Volume(_)
-        | Done::Lun => String::new(),
+        | Done::Lun => Default::default(),
     }
 }
 
@@ -100,7 +102,7 @@ where
                 };
                 open -= 1;
                 let result = &mut results[number as usize];
-                *result = item_result(std::mem::take(&mut result.request_id), I::path_of, &active.handle, answer);
+                *result = item_result(std::mem::take(&mut result.request_id), I::path_of, &active.handle, answer).await;
             }
             Ok::<R, Failure>(answer(results))
         })
@@ -148,7 +150,7 @@ pub(super) async fn submit(
             biased;
             Some((number, answer)) = arriving.recv(), if !open.is_empty() => {
                 let (request_id, paths) = open.remove(&number).expect("an answer comes once, to an item that was sent");
-                item_result(request_id, paths, handle, answer)
+                item_result(request_id, paths, handle, answer).await
             }
             () = line.go_on() => continue,
             () = pause(paused), if paused.is_some() => {
@@ -220,6 +222,9 @@ impl Line {
     /// Sends one item; its answer arrives as `number`.
     async fn send<I: Mutation + Clone + Sync>(&mut self, mut item: I, number: u64) -> Result<(), Problem> {
         let id = item.id()?;
+        if item.has_partial_mask() {
+            ensure_masks(&self.handle)?;
+        }
         let view = self.handle.view();
         let command = match view.state.as_ref() {
             Some(state) => crate::rpc::auth::confirm(state).map(|()| item.clone().command(state))?,
@@ -277,14 +282,19 @@ fn item_failed(error: &ProposeError) -> Problem {
     }
 }
 
-fn item_result(request_id: String, paths: Paths, handle: &Handle, answer: Answer) -> v1::ItemResult {
+async fn item_result(request_id: String, paths: Paths, handle: &Handle, answer: Answer) -> v1::ItemResult {
     let mut result = v1::ItemResult { request_id, ..v1::ItemResult::default() };
     match applied(answer) {
         Ok(applied) => {
             result.revision = applied.revision.0;
             result.changed = applied.changed.filter(|_| applied.outcome.is_ok());
             match applied.outcome {
-                Ok(done) => result.container = container_of(&done),
+                Ok(done) => {
+                    (result.container, result.reference) = container_of(&done);
+                    if let Some(state) = &handle.view().state {
+                        result.operations = begun_at(&handle.events, state, applied.revision).await;
+                    }
+                }
                 Err(refusal) => {
                     result.revision = 0;
                     result.problem = Some(error::refused(&refusal, paths, &handle.view()).into());

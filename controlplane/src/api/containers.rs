@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use cluster::command::Done;
 use cluster::{Applied, ContainerId, Names as _};
-use proto::convert::{request, view};
+use proto::convert::request::{self, Mutation as _};
+use proto::convert::view;
 use proto::v1::container_service_server::ContainerService;
 use proto::{Problem, methods, v1};
 use tokio::sync::mpsc;
@@ -22,6 +23,7 @@ use crate::rpc::error::status;
 use crate::rpc::forwarding::CallContext;
 use crate::rpc::gateway::{Gateway, leader, onward_refused, sight, without_leader};
 use crate::rpc::limits::{self, client_of};
+use crate::rpc::mutations::ensure_masks;
 use crate::rpc::pagination::Page;
 use crate::runtime::View;
 
@@ -247,12 +249,16 @@ impl ContainerService for Containers {
         let leader = leader(&view).filter(|_| !context.passed_on);
         let Some(leader) = leader else { return Err(status(without_leader(&view))) };
         let channel = self.0.connection(&leader.api_address).map_err(status)?;
-        // An unreadable item ends the stream to the leader. The error follows the results of the items before it.
+        // An item that cannot be passed on ends the stream to the leader. The error follows the results of the items before it.
         let broken: Arc<Mutex<Option<Status>>> = Arc::default();
         let heard = Arc::clone(&broken);
         let sound = call.into_inner().map_while(move |item| {
             let keep = |status| *heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(status);
-            item.map_err(keep).ok()
+            let checked = |item: v1::SubmitRequest| match item.has_partial_mask() {
+                true => ensure_masks(&active.handle).map(|()| item).map_err(status),
+                false => Ok(item),
+            };
+            item.and_then(checked).map_err(keep).ok()
         });
         let onward = sound.then(move |item| after_pause(meter.charge(), item));
         let results: Streaming<v1::SubmitReply> =
@@ -314,8 +320,11 @@ pub(super) fn created(view: &View, done: Done, applied: &Applied) -> v1::CreateC
         _ => None,
     };
     let spec = container.map(|(state, container)| view::spec(state, container, &container.spec));
+    let (container, reference) = container_of(&done);
     v1::CreateContainerReply {
-        container: container_of(&done),
+        container,
+        reference,
+        operations: Vec::new(),
         revision: applied.revision.0,
         spec,
         changed: applied.changed,
@@ -356,10 +365,8 @@ fn list(
     };
     let shown = found
         .filter(|container| asked.annotations.iter().all(|wanted| has(container, wanted)))
-        .map(|container| (container.id, view::container(state, container, suspect)))
+        .map(|container| (container.id.0, view::container(state, container, suspect)))
         .filter(|(_, container)| wanted == v1::ContainerState::Unspecified || container.state() == wanted);
-    let mut containers: Vec<(ContainerId, v1::Container)> = shown.take(page.size + 1).collect();
-    let page = page.cut(&mut containers, |(id, _)| id.0.to_string());
-    let containers = containers.into_iter().map(|(_, container)| container).collect();
-    Ok(v1::ListContainersReply { containers, page: Some(page), revision: state.revision().0, no_majority: None })
+    let (containers, page) = page.fill(shown);
+    Ok(v1::ListContainersReply { containers, page, revision: state.revision().0, no_majority: None })
 }

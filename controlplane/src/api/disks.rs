@@ -72,8 +72,7 @@ impl DiskService for Disks {
                 let page = Page::of(asked.page.as_ref(), "disks")?;
                 let after = |name: &str| page.after.as_deref().is_none_or(|after| name > after);
                 let found = state.disks().filter(|disk| after(disk.name.as_str()));
-                let mut disks: Vec<_> = found.take(page.size + 1).map(|it| view::disk(state, it)).collect();
-                let page = Some(page.cut(&mut disks, |disk| disk.name.clone()));
+                let (disks, page) = page.fill(found.map(|it| (&it.name, view::disk(state, it))));
                 Ok(v1::ListDisksReply { disks, page, revision: state.revision().0, no_majority: None })
             })
             .await

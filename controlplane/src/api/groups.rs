@@ -56,9 +56,7 @@ impl GroupService for Groups {
                 let page = Page::of(asked.page.as_ref(), "groups")?;
                 let found =
                     state.groups().filter(|it| page.after.as_deref().is_none_or(|after| it.name.as_str() > after));
-                let mut found: Vec<_> = found.take(page.size + 1).collect();
-                let page = Some(page.cut(&mut found, |group| group.name.to_string()));
-                let groups = found.into_iter().map(|group| groups::shown(state, group)).collect();
+                let (groups, page) = page.fill(found.map(|it| (&it.name, groups::shown(state, it))));
                 Ok(v1::ListGroupsReply { groups, page, revision: state.revision().0, no_majority: None })
             })
             .await

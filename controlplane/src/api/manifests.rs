@@ -8,7 +8,7 @@ use ::cluster::command::Kind;
 use ::cluster::{AccountRole, Command, Entry, Name, Rejected, Revision, State, apply, planner};
 use proto::convert::ConvertError;
 use proto::convert::request::{self, Mutation};
-use proto::convert::{groups, view};
+use proto::convert::{groups, mask, view};
 use proto::manifest::{MANIFEST, yaml};
 use proto::rest::{Difference, differences};
 use proto::v1::manifest_service_server::ManifestService;
@@ -23,11 +23,14 @@ use crate::rpc::error::{failed, rejected, status};
 use crate::rpc::forwarding::CallContext;
 use crate::rpc::gateway::{Failure, Gateway, Repeat};
 use crate::rpc::limits::client_of;
+use crate::rpc::mutations::ensure_masks;
 
 /// Maximum number of objects in one call.
 const OBJECTS_MAX: usize = 1_000;
 /// Maximum size of a text that is read.
 const TEXT_MAX: usize = 256 << 10;
+/// Maximum number of objects in such a text. An empty one takes three bytes there, and a kilobyte in the answer.
+const TEXT_OBJECTS_MAX: usize = 10_000;
 /// Maximum size of what its aliases stand for. A larger manifest would not fit into the call that plans it.
 const COPIES_MAX: usize = 8 << 20;
 /// Texts are read one at a time, because reading needs several copies.
@@ -86,8 +89,12 @@ impl ManifestService for Manifests {
         if further > 0 {
             self.0.paces().admit(client_of(call.extensions()), further).map_err(status)?;
         }
+        if mask::is_partial(MANIFEST, &call.get_ref().update_mask) {
+            self.0.active().and_then(|active| ensure_masks(&active.handle)).map_err(status)?;
+        }
         let context = CallContext::of(&call);
         let planned = |active: Arc<ActiveMember>, asked: v1::PlanManifestRequest| async move {
+            mask::check(MANIFEST, &asked.update_mask).map_err(Problem::from)?;
             let state = active.handle.read().await?;
             // A thousand objects and the check of the reserve take a moment, so they get a thread of their own.
             let planned = tokio::task::spawn_blocking(move || plan(&active, &state, &asked)).await;
@@ -113,6 +120,10 @@ fn read(request: &v1::ReadManifestRequest) -> Result<v1::Manifest, Problem> {
     let [document] = &documents[..] else { return Err(wrong(format!("has {} documents; give one", documents.len()))) };
     let mut faults = Vec::new();
     let value = proto::manifest::read::read(&proto::rest::message(MANIFEST), document, "", &mut faults);
+    let lists = value.as_object().into_iter().flat_map(|lists| lists.values());
+    if lists.filter_map(|list| list.as_array()).map(Vec::len).sum::<usize>() > TEXT_OBJECTS_MAX {
+        return Err(wrong(format!("has more than {TEXT_OBJECTS_MAX} objects; use `quoratectl apply`")));
+    }
     match faults.first() {
         Some(fault) if request.errors_at_fields => Err(Problem::invalid(fault.path.as_str(), fault.problem.as_str())),
         Some(fault) => Err(wrong(format!("line {}: {} {}", fault.line, fault.path, fault.problem))),
@@ -133,6 +144,8 @@ fn plan(active: &ActiveMember, state: &State, asked: &v1::PlanManifestRequest) -
         backup_targets,
         containers,
     } = asked.manifest.clone().unwrap_or_default();
+    let paths = if mask::is_partial(MANIFEST, &asked.update_mask) { &asked.update_mask[..] } else { &[] };
+    let mask_of = |list| mask::of_list(paths, list);
     let mut scratch = state.clone();
     let mut changes = Vec::new();
     for (place, storage) in storages.into_iter().enumerate() {
@@ -165,7 +178,7 @@ fn plan(active: &ActiveMember, state: &State, asked: &v1::PlanManifestRequest) -
     }
     for (place, spec) in networks.into_iter().enumerate() {
         let change = named("networks", place, &spec.name);
-        changes.push(network(&mut scratch, change, spec, asked.delete));
+        changes.push(network(&mut scratch, change, spec, mask_of("networks"), asked.delete));
     }
     for (place, folder) in folders.into_iter().enumerate() {
         let change = named("folders", place, &folder.name);
@@ -175,11 +188,11 @@ fn plan(active: &ActiveMember, state: &State, asked: &v1::PlanManifestRequest) -
     }
     for (place, spec) in services.into_iter().enumerate() {
         let change = named("services", place, &spec.name);
-        changes.push(service(&mut scratch, change, spec, asked.delete));
+        changes.push(service(&mut scratch, change, spec, mask_of("services"), asked.delete));
     }
     for (place, spec) in disks.into_iter().enumerate() {
         let change = named("disks", place, &spec.name);
-        changes.push(disk(&mut scratch, change, spec, asked.delete));
+        changes.push(disk(&mut scratch, change, spec, mask_of("disks"), asked.delete));
     }
     for (place, spec) in nodes.into_iter().enumerate() {
         let change = named("nodes", place, &spec.name);
@@ -187,11 +200,11 @@ fn plan(active: &ActiveMember, state: &State, asked: &v1::PlanManifestRequest) -
     }
     for (place, spec) in groups.into_iter().enumerate() {
         let change = named("groups", place, &spec.name);
-        changes.push(group(&mut scratch, change, spec, asked.delete));
+        changes.push(group(&mut scratch, change, spec, mask_of("groups"), asked.delete));
     }
     for (place, target) in backup_targets.into_iter().enumerate() {
         let change = named("backup_targets", place, &target.name);
-        changes.push(backup_target(&mut scratch, change, target, asked.delete));
+        changes.push(backup_target(&mut scratch, change, target, mask_of("backup_targets"), asked.delete));
     }
     let (used, mut weighed) = (scratch.clone(), Vec::new());
     let mut policies = BTreeMap::new();
@@ -212,6 +225,7 @@ fn plan(active: &ActiveMember, state: &State, asked: &v1::PlanManifestRequest) -
             spec: Some(spec),
             desired: asked.desired,
             restart: asked.restart,
+            update_mask: mask_of("containers"),
             ..v1::ApplyContainerRequest::default()
         };
         let (change, command) = container(&mut scratch, change, request, active);
@@ -313,13 +327,19 @@ fn is_done(state: &State, command: &Command) -> bool {
 }
 
 /// Plans a network, and applies the change to `scratch`.
-fn network(scratch: &mut State, change: v1::PlannedChange, spec: v1::Network, delete: bool) -> v1::PlannedChange {
+fn network(
+    scratch: &mut State,
+    change: v1::PlannedChange,
+    spec: v1::Network,
+    update_mask: Vec<String>,
+    delete: bool,
+) -> v1::PlannedChange {
     let (name, before) = (Name::new(&spec.name).ok(), scratch.clone());
     let defined = |state: &State| {
         let shown = view::network(state, state.network(name.as_ref()?)?);
         Some(v1::Network { addresses: 0, findings: Vec::new(), members: Vec::new(), ..shown })
     };
-    let request = v1::RegisterNetworkRequest { network: Some(spec), replace: true, ..Default::default() };
+    let request = v1::RegisterNetworkRequest { network: Some(spec), replace: true, update_mask, ..Default::default() };
     let change = redefined(scratch, change, ("quorate.v1.Network", defined), (!delete).then_some(request));
     match name.filter(|_| change.kind() == v1::ChangeKind::Update) {
         Some(name) => v1::PlannedChange { affected: view::affected(&before, scratch, &name), ..change },
@@ -328,24 +348,36 @@ fn network(scratch: &mut State, change: v1::PlannedChange, spec: v1::Network, de
 }
 
 /// Plans a service, and applies the change to `scratch`.
-fn service(scratch: &mut State, change: v1::PlannedChange, spec: v1::Service, delete: bool) -> v1::PlannedChange {
+fn service(
+    scratch: &mut State,
+    change: v1::PlannedChange,
+    spec: v1::Service,
+    update_mask: Vec<String>,
+    delete: bool,
+) -> v1::PlannedChange {
     let name = Name::new(&spec.name).ok();
     let defined = |state: &State| {
         let v1::Service { addresses, rules, drain_ms, .. } = view::service(state, state.service(name.as_ref()?)?);
         Some(v1::Service { addresses, rules, drain_ms, ..v1::Service::default() })
     };
-    let request = v1::ApplyServiceRequest { service: Some(spec), ..Default::default() };
+    let request = v1::ApplyServiceRequest { service: Some(spec), update_mask, ..Default::default() };
     redefined(scratch, change, ("quorate.v1.Service", defined), (!delete).then_some(request))
 }
 
 /// Plans the change of a shared disk.
-fn disk(scratch: &mut State, change: v1::PlannedChange, spec: v1::Disk, delete: bool) -> v1::PlannedChange {
+fn disk(
+    scratch: &mut State,
+    change: v1::PlannedChange,
+    spec: v1::Disk,
+    update_mask: Vec<String>,
+    delete: bool,
+) -> v1::PlannedChange {
     let name = Name::new(&spec.name).ok();
     let defined = |state: &State| {
         let v1::Disk { size_bytes, mode, together, .. } = view::disk(state, state.disk(name.as_ref()?)?);
         Some(v1::Disk { size_bytes, mode, together, ..v1::Disk::default() })
     };
-    let request = v1::ApplyDiskRequest { disk: Some(spec), ..Default::default() };
+    let request = v1::ApplyDiskRequest { disk: Some(spec), update_mask, ..Default::default() };
     redefined(scratch, change, ("quorate.v1.Disk", defined), (!delete).then_some(request))
 }
 
@@ -354,12 +386,13 @@ fn backup_target(
     scratch: &mut State,
     change: v1::PlannedChange,
     target: v1::BackupTarget,
+    update_mask: Vec<String>,
     delete: bool,
 ) -> v1::PlannedChange {
     let name = Name::new(&target.name).ok();
     let there = |state: &State| state.backups().targets.get(name.as_ref()?).cloned();
     let (before, defined) = (there(scratch), |state: &State| there(state).map(|it| view::backups::target_spec(&it)));
-    let request = v1::ApplyBackupTargetRequest { target: Some(target), ..Default::default() };
+    let request = v1::ApplyBackupTargetRequest { target: Some(target), update_mask, ..Default::default() };
     let mut change = redefined(scratch, change, ("quorate.v1.BackupTarget", defined), (!delete).then_some(request));
     let secrets =
         |it: Arc<::cluster::BackupTarget>| ::cluster::Repository { is_read_only: false, ..(*it.repository).clone() };
@@ -433,13 +466,21 @@ fn node(scratch: &mut State, change: v1::PlannedChange, spec: v1::NodeSpec, dele
     v1::PlannedChange { kind: v1::ChangeKind::Update.into(), fields, ..change }
 }
 
-fn group(scratch: &mut State, change: v1::PlannedChange, spec: v1::GroupSpec, delete: bool) -> v1::PlannedChange {
+fn group(
+    scratch: &mut State,
+    change: v1::PlannedChange,
+    spec: v1::GroupSpec,
+    update_mask: Vec<String>,
+    delete: bool,
+) -> v1::PlannedChange {
     let shown = |state: &State| groups::named(state, &change.name).ok().map(|group| groups::spec(state, group));
     let before = shown(scratch);
     if delete {
         return gone(change, before.is_some());
     }
-    if let Err(problem) = tried(scratch, v1::ApplyGroupRequest { request_id: String::new(), spec: Some(spec) }) {
+    if let Err(problem) =
+        tried(scratch, v1::ApplyGroupRequest { request_id: String::new(), spec: Some(spec), update_mask })
+    {
         return v1::PlannedChange { problem: Some(beneath(&change.object, problem).into()), ..change };
     }
     let Some((before, after)) = before.zip(shown(scratch)) else {

@@ -76,15 +76,8 @@ impl NetworkService for Networks {
                 let page = Page::of(asked.page.as_ref(), "networks")?;
                 let after = |name: &str| page.after.as_deref().is_none_or(|after| name > after);
                 let found = state.networks().filter(|network| after(network.name.as_str()));
-                let mut networks: Vec<_> =
-                    found.take(page.size + 1).map(|network| view::network(state, network)).collect();
-                let page = page.cut(&mut networks, |network| network.name.clone());
-                Ok(v1::ListNetworksReply {
-                    networks,
-                    page: Some(page),
-                    revision: state.revision().0,
-                    no_majority: None,
-                })
+                let (networks, page) = page.fill(found.map(|it| (&it.name, view::network(state, it))));
+                Ok(v1::ListNetworksReply { networks, page, revision: state.revision().0, no_majority: None })
             })
             .await
     }

@@ -47,9 +47,8 @@ impl NodeService for Nodes {
                     .map(|node| view::node(state, node, sight(node.id)))
                     .filter(|node| role == v1::NodeRole::Unspecified || node.role() == role)
                     .filter(|node| health == v1::NodeHealth::Unspecified || node.health() == health);
-                let mut nodes: Vec<v1::Node> = shown.take(page.size + 1).collect();
-                let page = page.cut(&mut nodes, |node| node.name.clone());
-                Ok(v1::ListNodesReply { nodes, page: Some(page), revision: state.revision().0, no_majority: None })
+                let (nodes, page) = page.fill(shown.map(|node| (node.name.clone(), node)));
+                Ok(v1::ListNodesReply { nodes, page, revision: state.revision().0, no_majority: None })
             })
             .await
     }

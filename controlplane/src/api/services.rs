@@ -79,8 +79,7 @@ impl BalanceService for Services {
                 let page = Page::of(asked.page.as_ref(), "services")?;
                 let after = |name: &str| page.after.as_deref().is_none_or(|after| name > after);
                 let found = state.services().filter(|service| after(service.name.as_str()));
-                let mut services: Vec<_> = found.take(page.size + 1).map(|it| view::service(state, it)).collect();
-                let page = Some(page.cut(&mut services, |service| service.name.clone()));
+                let (services, page) = page.fill(found.map(|it| (&it.name, view::service(state, it))));
                 Ok(v1::ListServicesReply { services, page, revision: state.revision().0, no_majority: None })
             })
             .await

@@ -96,15 +96,8 @@ impl StorageService for Storages {
                 let page = Page::of(asked.page.as_ref(), "storages")?;
                 let after = |name: &str| page.after.as_deref().is_none_or(|after| name > after);
                 let found = state.storages().filter(|storage| after(storage.name.as_str()));
-                let mut storages: Vec<_> =
-                    found.take(page.size + 1).map(|storage| view::storage(state, storage)).collect();
-                let page = page.cut(&mut storages, |storage| storage.name.clone());
-                Ok(v1::ListStoragesReply {
-                    storages,
-                    page: Some(page),
-                    revision: state.revision().0,
-                    no_majority: None,
-                })
+                let (storages, page) = page.fill(found.map(|it| (&it.name, view::storage(state, it))));
+                Ok(v1::ListStoragesReply { storages, page, revision: state.revision().0, no_majority: None })
             })
             .await
     }

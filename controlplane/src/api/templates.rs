@@ -86,13 +86,11 @@ impl TemplateService for Templates {
                 let page = Page::of(asked.page.as_ref(), "templates")?;
                 let after = |name: &str| page.after.as_deref().is_none_or(|after| name > after);
                 let found = state.templates().filter(|template| after(template.name.as_str()));
-                let mut templates: Vec<_> =
-                    found.take(page.size + 1).map(|template| view::template_where(state, template)).collect();
-                let page = page.cut(&mut templates, |template| template.name.clone());
+                let (templates, page) = page.fill(found.map(|it| (&it.name, view::template_where(state, it))));
                 Ok(v1::ListTemplatesReply {
                     templates,
                     catalogue: state.externals().catalogue.to_string(),
-                    page: Some(page),
+                    page,
                     revision: state.revision().0,
                     no_majority: None,
                 })

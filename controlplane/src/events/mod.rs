@@ -3,6 +3,7 @@
 
 mod files;
 mod old_records;
+pub(crate) mod operations;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;

@@ -9,15 +9,19 @@ use bytes::Bytes;
 use cluster::command::Done;
 use cluster::{Applied, Command, RequestId, State};
 use prost::Message;
-use proto::Problem;
 use proto::convert::request::{Mutation, Paths};
-use tonic::{Request, Response, Status};
+use proto::{Problem, v1};
+use tonic::{Code, Request, Response, Status};
 
 use super::error::{self, status};
 use super::forwarding::CallContext;
 use super::gateway::{Attempt, Failure, Gateway, Identity, Reached, Repeat, propose, recall};
+use crate::events::operations::begun_at;
 use crate::member::ActiveMember;
-use crate::runtime::View;
+use crate::runtime::{Handle, View};
+
+/// Changes with a partial field mask are made one at a time, because each copies fields from the result of the last.
+static MASKED: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// The leader's check of a request, before it proposes the command.
 type Weighing<'a> = Pin<Box<dyn Future<Output = Result<(), Problem>> + Send + 'a>>;
@@ -79,16 +83,31 @@ impl Gateway {
         id: RequestId,
         asked: &dyn AnyRequest,
     ) -> Result<Reached, Problem> {
+        let has_partial_mask = asked.has_partial_mask();
+        if has_partial_mask {
+            ensure_masks(&self.active()?.handle)?;
+        }
         let here = |active: Arc<ActiveMember>| -> Attempt<'_> {
             Box::pin(async move {
                 let is_done = active.handle.view().state.as_ref().is_some_and(|state| recall(state, id).is_some());
                 if !is_done && let Some(weighing) = asked.weigh(Arc::clone(&active)) {
                     weighing.await?;
                 }
+                let mut _turn = None;
+                if has_partial_mask {
+                    _turn = Some(MASKED.lock().await);
+                    active.handle.read().await?;
+                }
                 let applied = propose(&active.handle, id, &|state| asked.command(state)).await?;
                 let view = active.handle.view();
                 match &applied.outcome {
-                    Ok(done) => Ok(asked.answer(&view, *done, &applied)),
+                    Ok(done) => {
+                        let mut reply = asked.answer(&view, *done, &applied);
+                        if let (Some(operations), Some(state)) = (operations_of(&mut *reply), &view.state) {
+                            *operations = begun_at(&active.handle.events, state, applied.revision).await;
+                        }
+                        Ok(reply)
+                    }
                     Err(refusal) => Err(Failure::Final(error::refused(refusal, asked.paths(), &view))),
                 }
             })
@@ -97,8 +116,24 @@ impl Gateway {
     }
 }
 
+/// Errs while a leader may be too old for field masks. It would ignore one, and clear the fields that it leaves out.
+pub fn ensure_masks(handle: &Handle) -> Result<(), Problem> {
+    if handle.view().state.as_ref().ok_or_else(error::no_state)?.has_level(cluster::level::MASKS) {
+        return Ok(());
+    }
+    let text = format!("needs feature level {}, which not all members have reached", cluster::level::MASKS);
+    let problem = Problem::new(Code::FailedPrecondition, "refused", text).at("update_mask");
+    Err(problem.hint("upgrade all members, or send the complete definition without a mask"))
+}
+
+/// Returns the field of an answer that lists the operations.
+fn operations_of(reply: &mut dyn Any) -> Option<&mut Vec<String>> {
+    reply.downcast_mut::<v1::CreateContainerReply>().map(|it| &mut it.operations)
+}
+
 /// A request of any type.
 trait AnyRequest: Sync {
+    fn has_partial_mask(&self) -> bool;
     fn weigh(&self, active: Arc<ActiveMember>) -> Option<Weighing<'_>>;
     fn command(&self, state: &State) -> Result<Command, Problem>;
     fn answer(&self, view: &View, done: Done, applied: &Applied) -> Box<dyn Any + Send>;
@@ -113,6 +148,10 @@ struct Typed<'a, Q, R> {
 }
 
 impl<Q: Mutation + Message + Clone, R: Send + 'static> AnyRequest for Typed<'_, Q, R> {
+    fn has_partial_mask(&self) -> bool {
+        self.request.has_partial_mask()
+    }
+
     fn weigh(&self, active: Arc<ActiveMember>) -> Option<Weighing<'_>> {
         Some(self.weigh?(active, &self.request))
     }

@@ -1,10 +1,16 @@
 //! Pages of lists. A token says where the list continues and is valid only for the same request.
 
+use std::fmt::Display;
+
+use prost::Message;
 use proto::{Problem, v1};
 use sha2::{Digest, Sha256};
 
 const SIZE: u32 = 100;
 const SIZE_MAX: u32 = 1_000;
+/// Maximum size of the encoded items of a page: half of what a gRPC client takes by default, because hiding secrets can
+/// make an answer longer.
+const BYTES_MAX: usize = 2 << 20;
 
 /// The requested part of a list.
 #[derive(Debug, PartialEq, Eq)]
@@ -35,13 +41,22 @@ impl Page {
         Ok(Page { size: size as usize, after, bound_to })
     }
 
-    /// Cuts `items` to the page size and returns the token for the next page. One item more than the size shows that
-    /// there is a next page.
-    pub fn cut<T>(&self, items: &mut Vec<T>, key: impl Fn(&T) -> String) -> v1::PageReply {
-        let more = items.len() > self.size;
-        items.truncate(self.size);
-        let last = items.last().filter(|_| more);
-        v1::PageReply { next_token: last.map_or_else(String::new, |last| format!("{}.{}", self.bound_to, key(last))) }
+    /// Returns the first of `items` that fit into the page, at least one, and the token for the next page. Each item comes
+    /// with its key. Takes one item more than fits, which shows that there is a next page.
+    pub fn fill<K: Display, T: Message>(
+        &self,
+        items: impl IntoIterator<Item = (K, T)>,
+    ) -> (Vec<T>, Option<v1::PageReply>) {
+        let (mut page, mut bytes, mut last) = (Vec::new(), 0, None);
+        for (key, item) in items {
+            bytes += item.encoded_len();
+            if let Some(last) = last.filter(|_| page.len() == self.size || bytes > BYTES_MAX) {
+                return (page, Some(v1::PageReply { next_token: format!("{}.{last}", self.bound_to) }));
+            }
+            page.push(item);
+            last = Some(key);
+        }
+        (page, Some(v1::PageReply::default()))
     }
 
     /// Returns the key as a number.
@@ -66,8 +81,8 @@ mod tests {
         loop {
             let part = page(3, &token, "nodes").expect("a page");
             let after = part.after_number().expect("a number");
-            let mut items: Vec<u64> = all.iter().copied().filter(|item| *item > after).take(part.size + 1).collect();
-            token = part.cut(&mut items, u64::to_string).next_token;
+            let (items, next) = part.fill(all.iter().filter(|item| **item > after).map(|item| (item, *item)));
+            token = next.expect("a reply").next_token;
             seen.extend(items);
             if token.is_empty() {
                 break;
@@ -76,5 +91,17 @@ mod tests {
         }
         assert_eq!(seen, all);
         assert!(page(1_001, "", "nodes").is_err());
+    }
+
+    #[test]
+    fn a_page_ends_before_it_gets_too_large_and_has_at_least_one_item() {
+        let fill = |sizes: &[usize]| {
+            let (items, next) =
+                page(0, "", "").expect("a page").fill(sizes.iter().map(|it| "x".repeat(*it)).enumerate());
+            (items.len(), next.expect("a reply").next_token.split_once('.').map(|(_, key)| key.to_owned()))
+        };
+        assert_eq!(fill(&[BYTES_MAX / 3; 4]), (2, Some("1".into())));
+        assert_eq!(fill(&[BYTES_MAX + 1, 1]), (1, Some("0".into())));
+        assert_eq!(fill(&[BYTES_MAX + 1]), (1, None));
     }
 }

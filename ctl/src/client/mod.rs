@@ -42,7 +42,7 @@ const REACH: Duration = Duration::from_secs(1);
 /// Interval and time limit of keepalive pings, so that a frozen or unreachable member is noticed within twice this
 /// time.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// Tells members that this client knows every field of a container, so that leaving one out removes it.
+/// Members take tonic's default user agent for that of release 0.1.0.
 const USER_AGENT: &str = concat!("quoratectl/", env!("CARGO_PKG_VERSION"));
 /// Number of items per page. The server allows 1000.
 const PAGE: u32 = 500;
@@ -201,6 +201,7 @@ impl Client {
             }
             id.clone()
         });
+        request.mask_known_fields();
         if self.insists_on_majority {
             request.insist_on_majority();
         }

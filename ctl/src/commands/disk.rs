@@ -165,7 +165,7 @@ pub async fn run(session: &Session, command: Disk) -> Result<()> {
             let (storage, device, together) = (before.storage, before.device, together || before.together && !apart);
             let disk =
                 v1::Disk { name: name.clone(), storage, size_bytes, device, mode, together, ..Default::default() };
-            let request = v1::ApplyDiskRequest { request_id, disk: Some(disk) };
+            let request = v1::ApplyDiskRequest { request_id, disk: Some(disk), ..Default::default() };
             session.change(request, &format!("change disk {name}"), &format!("disk {name} is changed")).await
         }
         Disk::Show { name, stale } => {

@@ -123,7 +123,7 @@ pub async fn run(session: &Session, command: Group) -> Result<()> {
         Group::Set(spec) => {
             let group = spec.group.clone();
             let spec = Some(spec.over(get(session, &group).await?.spec.unwrap_or_default()));
-            let request = v1::ApplyGroupRequest { request_id, spec };
+            let request = v1::ApplyGroupRequest { request_id, spec, ..Default::default() };
             session.change(request, &format!("change group {group}"), &format!("group {group} is changed")).await
         }
         Group::List { stale } => {

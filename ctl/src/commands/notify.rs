@@ -130,7 +130,8 @@ async fn set(session: &Session, target: Target) -> Result<()> {
         ping_every_ms: ping.unwrap_or_default(),
         ..Default::default()
     };
-    let request = v1::ApplyNotificationTargetRequest { request_id: String::new(), target: Some(target) };
+    let request =
+        v1::ApplyNotificationTargetRequest { request_id: String::new(), target: Some(target), ..Default::default() };
     let done = format!("notification target {name} is set; `quoratectl notify test {name}` tries it");
     session.change(request, &format!("set notification target {name}"), &done).await
 }

@@ -205,7 +205,7 @@ pub async fn run(session: &Session, command: Service) -> Result<()> {
             let rules = if rules.is_empty() { before.rules } else { rules };
             let (addresses, drain_ms) = (before.addresses, drain.or(before.drain_ms));
             let service = Some(v1::Service { name: name.clone(), addresses, rules, drain_ms, ..Default::default() });
-            let request = v1::ApplyServiceRequest { request_id, service };
+            let request = v1::ApplyServiceRequest { request_id, service, ..Default::default() };
             session.change(request, &format!("change service {name}"), &format!("service {name} is changed")).await
         }
         Service::Show { name, stale } => {

@@ -43,6 +43,7 @@ impl From<wire::Authorities> for Authorities {
 /// Returns the admission of a member that has entered by a join token, with the secret that it drew.
 pub fn admission(entered: &wire::Entered, name: &str, secret: String, learner: bool) -> v1::Admission {
     let member = |member: &wire::Member| v1::Member {
+        reference: format!("@{}", cluster::MemberId(member.id)),
         id: member.id,
         name: member.name.clone(),
         address: Some(v1::MemberAddress { api: member.api_address.clone(), peer: member.peer_address.clone() }),

@@ -42,6 +42,8 @@ pub mod catalogue_and_folders;
 pub mod hidden;
 #[cfg(feature = "services")]
 pub mod redaction;
+#[cfg(feature = "services")]
+pub mod mask;
 mod node_report;
 mod container_report;
 pub mod settings;

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use tonic::Code;
 
 use super::route::{Route, percent_decoded};
-use super::strict::{self, Unfit};
+use super::strict::{self, Origin, Unfit};
 use super::{POOL, Refusal, frame, json_errors};
 use crate::problem::Problem;
 
@@ -59,13 +59,14 @@ fn body_fields(message: &MessageDescriptor, body: &[u8]) -> Result<Map<String, V
     if body.iter().all(u8::is_ascii_whitespace) {
         return Ok(Map::new());
     }
-    match strict::value(message, body) {
+    match strict::value(message, body, Origin::Request) {
         Ok(Value::Object(fields)) => Ok(fields),
         Ok(other) => Err(json_errors::no_object(message, &other).into()),
         Err(Unfit::Twice(path)) => Err(Problem::new(Code::InvalidArgument, "given-twice", "is given twice")
             .at(path)
             .hint("remove one of the two")
             .into()),
+        Err(Unfit::TooMany(excess, path)) => Err(excess.at(&path).into()),
         Err(Unfit::NotJson(error)) => {
             let text = format!("the body is not JSON: {error}");
             Err(Problem::new(Code::InvalidArgument, "bad-json", text).hint("send one JSON object").into())
@@ -203,7 +204,8 @@ pub fn to_json(name: &str, message: &impl Message) -> Value {
 /// such message.
 pub fn from_json<M: Message + Default>(name: &str, json: &str) -> Result<M, String> {
     let descriptor = message(name);
-    let json = strict::value(&descriptor, json.as_bytes()).map_err(|unfit| match unfit {
+    let json = strict::value(&descriptor, json.as_bytes(), Origin::File).map_err(|unfit| match unfit {
+        Unfit::TooMany(excess, path) => excess.at(&path).to_string(),
         Unfit::Twice(path) => format!("{path} is given twice"),
         Unfit::NotJson(error) => format!("this is not JSON: {error}"),
     })?;

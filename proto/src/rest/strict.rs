@@ -1,7 +1,7 @@
 //! Reads JSON and refuses duplicate fields. Most parsers silently keep the last value, so a proxy or a person could
-//! have checked a different value than the one used.
+//! have checked a different value than the one used. Stops as soon as a request has too many entries.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -10,6 +10,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 use serde_json::{Map, Value};
 
 use super::json_errors;
+use crate::entries::{ENTRIES_MAX, Excess, OBJECTS_MAX};
 
 /// Why a text is refused.
 pub(super) enum Unfit {
@@ -17,17 +18,28 @@ pub(super) enum Unfit {
     NotJson(String),
     /// Path of the duplicate field, in the names of the proto files where they are known.
     Twice(String),
+    /// Path of the list or map at which the limit was reached.
+    TooMany(Excess, String),
+}
+
+/// Where a text comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    Request,
+    /// A file of the user, which may have any number of entries.
+    File,
 }
 
 /// Parses `text`. A field given under both of its names counts as a duplicate.
-pub(super) fn value(message: &MessageDescriptor, text: &[u8]) -> Result<Value, Unfit> {
-    let twice = RefCell::new(None);
+pub(super) fn value(message: &MessageDescriptor, text: &[u8], origin: Origin) -> Result<Value, Unfit> {
+    let reading = Reading { origin, entries: Cell::new(0), excess: Cell::new(None), path: RefCell::new(None) };
     let mut reader = serde_json::Deserializer::from_slice(text);
-    let read = Strict { shape: Shape::Message(message.clone()), twice: &twice }.deserialize(&mut reader);
+    let read = Strict { shape: Shape::Message(message.clone()), reading: &reading }.deserialize(&mut reader);
     let read = read.and_then(|value| reader.end().map(|()| value));
-    read.map_err(|error| match twice.take() {
-        Some(path) => Unfit::Twice(path),
-        None => Unfit::NotJson(json_errors::no_json(&error)),
+    read.map_err(|error| match (reading.path.take(), reading.excess.get()) {
+        (Some(path), Some(excess)) => Unfit::TooMany(excess, path),
+        (Some(path), None) => Unfit::Twice(path),
+        (None, _) => Unfit::NotJson(json_errors::no_json(&error)),
     })
 }
 
@@ -67,19 +79,40 @@ fn of(kind: &Kind, field: &prost_reflect::FieldDescriptor) -> Shape {
     }
 }
 
+/// What all levels of one text share.
+struct Reading {
+    origin: Origin,
+    entries: Cell<usize>,
+    excess: Cell<Option<Excess>>,
+    /// Path of the first duplicate or excess, extended on the way out.
+    path: RefCell<Option<String>>,
+}
+
 struct Strict<'t> {
     shape: Shape,
-    /// Path of the first duplicate, extended on the way out.
-    twice: &'t RefCell<Option<String>>,
+    reading: &'t Reading,
 }
 
 impl Strict<'_> {
-    /// Adds `step` to the front of the path of a duplicate found below it.
+    /// Adds `step` to the front of the path of a fault found below it.
     fn within(&self, step: &str) {
-        if let Some(path) = &mut *self.twice.borrow_mut() {
-            let between = if path.starts_with('[') { "" } else { "." };
+        if let Some(path) = &mut *self.reading.path.borrow_mut() {
+            let between = if path.is_empty() || path.starts_with('[') { "" } else { "." };
             *path = format!("{step}{between}{path}");
         }
+    }
+
+    /// Counts an entry of a list or map that has `objects` objects so far.
+    fn count<E: Error>(&self, objects: usize) -> Result<(), E> {
+        self.reading.entries.update(|entries| entries + 1);
+        let excess = match self.reading.origin {
+            Origin::Request if objects > OBJECTS_MAX => Excess::Objects,
+            Origin::Request if self.reading.entries.get() > ENTRIES_MAX => Excess::Entries,
+            _ => return Ok(()),
+        };
+        self.reading.excess.set(Some(excess));
+        self.reading.path.replace(Some(String::new()));
+        Err(E::custom("too many entries"))
     }
 }
 
@@ -127,11 +160,15 @@ impl<'de> Visitor<'de> for Strict<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
-        let mut all = Vec::new();
+        let (mut all, mut objects) = (Vec::new(), 0);
         loop {
-            let item = Strict { shape: self.shape.clone(), twice: self.twice };
+            let item = Strict { shape: self.shape.clone(), reading: self.reading };
             match items.next_element_seed(item) {
-                Ok(Some(item)) => all.push(item),
+                Ok(Some(item)) => {
+                    objects += usize::from(item.is_object());
+                    self.count(objects)?;
+                    all.push(item);
+                }
                 Ok(None) => return Ok(all.into()),
                 Err(error) => {
                     self.within(&format!("[{}]", all.len()));
@@ -144,12 +181,15 @@ impl<'de> Visitor<'de> for Strict<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Value, A::Error> {
         let (mut all, mut seen) = (Map::new(), BTreeSet::new());
         while let Some(key) = fields.next_key::<String>()? {
+            if !matches!(self.shape, Shape::Message(_)) {
+                self.count(0)?;
+            }
             let (name, shape) = self.shape.below(&key);
             if !seen.insert(name.clone()) {
-                *self.twice.borrow_mut() = Some(name);
+                *self.reading.path.borrow_mut() = Some(name);
                 return Err(A::Error::custom("given twice"));
             }
-            let value = fields.next_value_seed(Strict { shape, twice: self.twice });
+            let value = fields.next_value_seed(Strict { shape, reading: self.reading });
             all.insert(key, value.inspect_err(|_| self.within(&name))?);
         }
         Ok(all.into())
@@ -162,9 +202,9 @@ mod tests {
 
     fn read(text: &str) -> Result<Value, String> {
         let message = super::super::POOL.get_message_by_name("quorate.v1.CreateContainerRequest").expect("a message");
-        value(&message, text.as_bytes()).map_err(|unfit| match unfit {
+        value(&message, text.as_bytes(), Origin::Request).map_err(|unfit| match unfit {
             Unfit::NotJson(error) => format!("not JSON: {error}"),
-            Unfit::Twice(path) => path,
+            Unfit::Twice(path) | Unfit::TooMany(_, path) => path,
         })
     }
 

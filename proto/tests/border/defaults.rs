@@ -76,6 +76,27 @@ fn existing_container_keeps_what_a_request_leaves_out() {
     assert_eq!((spec.resources, &spec.storage), (there.spec.resources, &there.spec.storage));
 }
 
+#[test]
+#[cfg(feature = "services")]
+fn fields_outside_a_mask_are_kept_only_at_the_revision_that_they_were_read_at() {
+    let state = samples::state();
+    let there = state.container(ContainerId(1)).expect("one");
+    let condition = |name: &str, if_revision| {
+        let (spec, mut update_mask) =
+            (Some(bare(name)), proto::convert::mask::known_fields("quorate.v1.ContainerSpec"));
+        update_mask.retain(|path| path != "priority");
+        let request =
+            v1::ApplyContainerRequest { request_id: ID.into(), spec, update_mask, if_revision, ..Default::default() };
+        match proposal(request, &state).expect("a good request").1 {
+            Command::ApplyContainer { if_revision, .. } => if_revision,
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!(condition(there.spec.name.as_str(), None), Some(there.created.max(there.revised)));
+    assert_eq!(condition(there.spec.name.as_str(), Some(0)), Some(Revision(0)));
+    assert_eq!(condition("new", None), Some(Revision(0)));
+}
+
 /// Older members would ignore the setting and get another state.
 #[test]
 fn changed_defaults_survive_the_round_trip_and_need_their_level() {

@@ -75,7 +75,12 @@ fn strict_network_is_stored_for_newer_members_only() {
     use cluster::level::Level as _;
     let register = |network| {
         proposal(
-            v1::RegisterNetworkRequest { request_id: ID.into(), network: Some(network), replace: Default::default() },
+            v1::RegisterNetworkRequest {
+                request_id: ID.into(),
+                network: Some(network),
+                replace: Default::default(),
+                ..Default::default()
+            },
             &samples::state(),
         )
     };

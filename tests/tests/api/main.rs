@@ -8,6 +8,7 @@ mod foreign_clients;
 mod limits;
 mod once;
 mod reads;
+mod traps;
 mod watching;
 
 use std::collections::BTreeSet;

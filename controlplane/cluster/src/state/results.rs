@@ -47,6 +47,11 @@ impl Results {
         }
     }
 
+    /// Returns the result with the highest sequence.
+    pub(crate) fn last(&self) -> Option<&Remembered> {
+        self.young.last().or_else(|| self.bulk.last()?.last()).map(|(_, remembered)| remembered)
+    }
+
     /// Returns the results by sequence, ascending.
     pub fn iter(&self) -> impl Iterator<Item = (&u64, &Remembered)> {
         self.old().chain(&self.young).map(|(sequence, remembered)| (sequence, remembered))

@@ -8,6 +8,7 @@ use imbl::OrdMap;
 use planted::planted;
 
 use crate::command::{Applied, Outcome, Rejected};
+use crate::level::{RULES, SESSION_USE};
 use crate::model::digest::{Header, StableHash, StateHash, Stream, Table};
 use crate::model::ids::{RequestId, Revision, SessionId};
 use crate::model::time::WallTime;
@@ -15,12 +16,11 @@ use crate::state::results::Results;
 
 /// Number of results kept per session. A client must not have more requests under way than this.
 pub const WINDOW: usize = 1_024;
-/// The same below [`crate::level::RULES`].
-pub(crate) const EARLIER_WINDOW: usize = 128;
-/// Number of results kept in all. Beyond it, the oldest sessions are dropped.
+/// The same below [`RULES`].
+const EARLIER_WINDOW: usize = 128;
+/// Number of results kept in all. Beyond it, sessions are dropped.
 const RESULTS: usize = SESSIONS * EARLIER_WINDOW + EARLIER_WINDOW;
-/// Number of sessions kept. The oldest is dropped first, and unknown sessions of its age or older are refused from then
-/// on.
+/// Number of sessions kept. When one is dropped, unknown sessions of its age or older are refused from then on.
 pub const SESSIONS: usize = 8_192;
 
 /// A session born this long after the state's clock comes from a clock that is wrong.
@@ -51,7 +51,7 @@ pub struct Session {
 pub struct Remembered {
     pub revision: Revision,
     pub outcome: Outcome,
-    /// That of its [`RequestId`]; `None` if it was remembered below [`crate::level::RULES`].
+    /// That of its [`RequestId`]; `None` if it was remembered below [`RULES`].
     pub fingerprint: Option<u64>,
     /// As in [`Applied`].
     pub changed: Option<bool>,
@@ -120,8 +120,9 @@ impl Sessions {
         self.open.range(first..).nth(AHEAD_MAX - 1).is_some()
     }
 
-    /// Keeps the outcome of `request`, drops what no longer has room, and updates `hash`.
-    pub(crate) fn remember(&mut self, request: RequestId, remembered: Remembered, window: usize, hash: &mut StateHash) {
+    /// Keeps the outcome of `request`, drops what no longer has room by the rules of `level`, and updates `hash`.
+    pub(crate) fn remember(&mut self, request: RequestId, remembered: Remembered, level: u32, hash: &mut StateHash) {
+        let window = if level >= RULES { WINDOW } else { EARLIER_WINDOW };
         let id = request.session;
         if !self.open.contains_key(&id) {
             hash.add(Table::Session, &id, &None::<u64>);
@@ -140,17 +141,29 @@ impl Sessions {
             session.forgotten = forgotten;
         }
         while (self.open.len() > SESSIONS || self.results > RESULTS)
-            && let Some((eldest, session)) = self.open.get_min().cloned()
+            && let Some((dropped, session)) = self.next_to_drop(level)
         {
-            self.open.remove(&eldest);
+            self.open.remove(&dropped);
             self.results -= session.results.len();
             let mut gone = StateHash::default();
-            hash_session(eldest, &session, &mut gone);
+            hash_session(dropped, &session, &mut gone);
             hash.0 = hash.0.wrapping_sub(gone.0);
-            let horizon = self.horizon.max(Some(eldest));
+            let horizon = self.horizon.max(Some(dropped));
             hash.replace(Table::Header, &Header::Horizon, &self.horizon, &horizon);
             self.horizon = horizon;
         }
+    }
+
+    /// Returns the least recently used of the oldest eighth of the sessions. A younger one would move the horizon past
+    /// sessions that have yet to send their first request.
+    fn next_to_drop(&self, level: u32) -> Option<(SessionId, Arc<Session>)> {
+        let candidates = if level >= SESSION_USE { self.open.len() / 8 + 1 } else { 1 };
+        // A session of one request ends the search. Each request without an id makes one, so that case must be fast.
+        let mut is_over = false;
+        let oldest = self.open.iter().take(candidates);
+        let oldest = oldest.take_while(|(_, session)| !std::mem::replace(&mut is_over, session.results.len() <= 1));
+        let (id, session) = oldest.min_by_key(|(_, session)| session.results.last().map(|it| it.revision))?;
+        Some((*id, Arc::clone(session)))
     }
 
     pub(crate) fn hash_into(&self, hash: &mut StateHash) {

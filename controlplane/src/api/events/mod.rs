@@ -87,9 +87,9 @@ fn list(active: &ActiveMember, state: &State, asked: &v1::ListEventsRequest) -> 
         }
         next = Revision(part.through.0 + 1);
     }
-    let page = page.cut(&mut found, |event| format!("{}-{}", event.revision, event.ordinal));
+    let (events, page) = page.fill(found.into_iter().map(|it| (format!("{}-{}", it.revision, it.ordinal), it)));
     let revision = state.revision().0;
-    Ok(v1::ListEventsReply { events: found, page: Some(page), revision, oldest_revision: oldest.0, no_majority: None })
+    Ok(v1::ListEventsReply { events, page, revision, oldest_revision: oldest.0, no_majority: None })
 }
 
 /// Returns the last `asked.last` events that pass the filter, oldest first.

@@ -1,7 +1,6 @@
-//! Operations: one view of jobs, runs, tasks, moves, drains and the other long work. `present` reads the state, and `past`
-//! the events. Nothing is stored.
+//! Operations: one view of jobs, runs, tasks, moves, drains and the other long work. `present` reads the state, and
+//! `events::operations` the events. Nothing is stored.
 
-mod past;
 mod present;
 
 use std::cmp::Reverse;
@@ -16,9 +15,9 @@ use proto::{Problem, methods, v1};
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status};
 
-use self::past::Past;
 use self::present::{Cancel, Known};
 use crate::acting;
+use crate::events::operations::{Past, id_of};
 use crate::member::ActiveMember;
 use crate::rpc::forwarding::CallContext;
 use crate::rpc::gateway::{Failure, Gateway, Identity, Repeat, recall};
@@ -95,7 +94,7 @@ async fn list(
 fn find(active: &ActiveMember, state: &State, id: &str) -> Result<Known, Problem> {
     let batches = active.handle.events.all();
     let past = Past::of(state, &batches);
-    let ended = past.ended.iter().rfind(|it| past::id_of(&it.key, it.first.batch.revision.0) == id);
+    let ended = past.ended.iter().rfind(|it| id_of(&it.key, it.first.batch.revision.0) == id);
     let found = present::all(active, state, &past).into_iter().find(|(it, _)| it.id == id);
     found.or_else(|| Some((ended?.shown(state), Cancel::Impossible))).ok_or_else(|| {
         Problem::new(

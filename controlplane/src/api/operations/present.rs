@@ -8,7 +8,7 @@ use cluster::{
 use proto::convert::view;
 use proto::v1::{self, OperationState};
 
-use super::past::{Past, begun};
+use crate::events::operations::{Past, begun, id_of_run, id_of_update};
 use crate::member::ActiveMember;
 
 pub enum Cancel {
@@ -112,7 +112,7 @@ impl Source<'_> {
         };
         let v1::Run { work, text, container, node, begun_unix_ms, ended_unix_ms, .. } = shown;
         let operation = v1::Operation {
-            id: format!("run-{}", run.number),
+            id: id_of_run(run),
             kind: "run".to_owned(),
             work,
             state: state.into(),
@@ -170,7 +170,7 @@ impl Source<'_> {
         };
         let done = nodes.values().filter(|it| it.step == UpdateStep::Done).count();
         let operation = v1::Operation {
-            id: format!("update-{}", update.begun.0),
+            id: id_of_update(update),
             kind: "update".to_owned(),
             work: "update of the nodes".to_owned(),
             state: state.into(),

@@ -6,6 +6,8 @@
 //! The functions below name what each release had, so a new field of these messages is kept without a change here.
 //! 0.4.0 names its version, and lacks two wishes for backups and the options of interfaces.
 //! Neither it nor 0.5.0 can read `moves: restart` back. 0.5.0 lacks the DNS servers of a container.
+//!
+//! This list is closed. Later releases send a field mask, and a request with a mask is passed on as it is.
 
 use std::convert::Infallible;
 
@@ -108,13 +110,15 @@ async fn completed(api: &Grpc, request: Request<Body>) -> Result<Request<Body>, 
     let message = frame.get(PREFIX..).unwrap_or_default();
     // A message that cannot be decoded goes on as it is, and the API says what is wrong with it.
     if head.uri.path() == APPLY {
-        if let Ok(mut asked) = v1::ApplyContainerRequest::decode(message)
+        if let Some(mut asked) = decoded::<v1::ApplyContainerRequest>(message)
+            && asked.update_mask.is_empty()
             && let Some(spec) = asked.spec.take()
         {
             asked.spec = Some(container(api.clone(), &head, spec).await?);
             frame = framed(&asked);
         }
-    } else if let Ok(mut asked) = v1::PlanManifestRequest::decode(message)
+    } else if let Some(mut asked) = decoded::<v1::PlanManifestRequest>(message)
+        && asked.update_mask.is_empty()
         && let Some(manifest) = asked.manifest.as_mut().filter(|_| !asked.delete)
     {
         let lookups =
@@ -133,6 +137,10 @@ async fn completed(api: &Grpc, request: Request<Body>) -> Result<Request<Body>, 
     }
     head.headers.remove(header::CONTENT_LENGTH);
     Ok(Request::from_parts(head, Body::new(Full::new(frame))))
+}
+
+fn decoded<M: Message + Default>(message: &[u8]) -> Option<M> {
+    proto::check_entries::<M>(message).ok().and_then(|()| M::decode(message).ok())
 }
 
 async fn complete_network(api: Grpc, head: &Parts, network: &mut v1::Network) -> Result<(), Status> {
@@ -308,4 +316,24 @@ fn found<T>(answer: Result<tonic::Response<T>, Status>) -> Result<Option<T>, Sta
 fn framed(message: &impl Message) -> Bytes {
     let message = message.encode_to_vec();
     [&[0], &(message.len() as u32).to_be_bytes()[..], &message].concat().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Do not add to this list: a client protects itself with a field mask.
+    #[test]
+    fn no_further_release_is_recognized_by_its_user_agent() {
+        let versions = (0..3).flat_map(|major| (0..40).map(move |minor| format!("{major}.{minor}.0")));
+        let agents = versions.flat_map(|it| [format!("quoratectl/{it} tonic/0.14.9"), format!("tonic/{it}")]);
+        let is_recognized = |agent: &String| {
+            [APPLY, PLAN, LIST].into_iter().any(|path| {
+                let request = Request::post(path).header(header::USER_AGENT, agent).body(Body::empty());
+                may_have_sent(&request.expect("a request"))
+            })
+        };
+        let recognized: Vec<String> = agents.chain(["tonic/0.14.9".into()]).filter(is_recognized).collect();
+        assert_eq!(recognized, ["quoratectl/0.4.0 tonic/0.14.9", "quoratectl/0.5.0 tonic/0.14.9", "tonic/0.14.9"]);
+    }
 }

@@ -195,7 +195,8 @@ impl<'a> Copier<'a> {
             ..wire::ImportTemplate::default()
         };
         let task = task::import(&self.order.active, &self.order.state, Some(node), &import).await?;
-        let imported = task.finish(|step| self.report(node, step)).await?;
+        let operation = task.operation();
+        let imported = task.finish(|step| self.report(node, &operation, step)).await?;
         Ok(v1::SyncedTemplate { from: source.from, ..self.result(node, imported.was_there, None) })
     }
 
@@ -203,7 +204,8 @@ impl<'a> Copier<'a> {
         let CopyOrder { active, state, .. } = self.order;
         let target = std::slice::from_ref(&self.places[self.target]);
         let task = task::on_copies(active, state, Some(node), What::VerifyTemplates, target).await?;
-        let found = task.finish(|step| self.report(node, step)).await?;
+        let operation = task.operation();
+        let found = task.finish(|step| self.report(node, &operation, step)).await?;
         self.is_present(node, &found[0]).map(drop)
     }
 
@@ -232,11 +234,20 @@ impl<'a> Copier<'a> {
         v1::SyncedTemplate { template, node, from: String::new(), was_there, problem: problem.map(Into::into) }
     }
 
-    fn report(&self, node: &Node, step: wire::TaskProgress) {
+    fn report(&self, node: &Node, operation: &str, step: wire::TaskProgress) {
         let Some(caller) = self.caller else { return };
         let (template, node) = (self.template.name.to_string(), node.name.to_string());
         let wire::TaskProgress { bytes, bytes_total, entries, .. } = step;
         let phase = v1::ImportPhase::of(step.phase()).into();
-        caller.report(v1::SyncTemplatesReply { template, node, phase, bytes, bytes_total, entries, nodes: Vec::new() });
+        caller.report(v1::SyncTemplatesReply {
+            template,
+            node,
+            phase,
+            bytes,
+            bytes_total,
+            entries,
+            nodes: Vec::new(),
+            operation: operation.to_owned(),
+        });
     }
 }

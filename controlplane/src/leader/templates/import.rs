@@ -85,8 +85,10 @@ async fn begin(
     let task = task::import(&active, &state, import.node.as_ref(), &import.order).await?;
     Ok(Caller::serve(permit, move |caller| async move {
         let _lock = lock;
-        let node = task.node.name.to_string();
-        let imported = caller.while_connected(task.finish(|step| caller.report(progress(&node, step)))).await??;
+        let (node, operation) = (task.node.name.to_string(), task.operation());
+        let report =
+            |step| caller.report(v1::ImportTemplateReply { operation: operation.clone(), ..progress(&node, step) });
+        let imported = caller.while_connected(task.finish(report)).await??;
         // The registration goes on if the caller disconnects now.
         let reply = register(&active, id, &import, existing, imported).await;
         Ok(v1::ImportTemplateReply { node, ..reply.map_err(|failure| tasks::told(&active, failure))? })

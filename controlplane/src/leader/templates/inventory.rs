@@ -27,14 +27,14 @@ pub async fn inventory(
     let only = places::given(&request.template).map(|text| places::template(&state, text)).transpose()?;
     let after = |name: &Name| page.after.as_deref().is_none_or(|after| name.as_str() > after);
     let wanted = |name: &Name| only.is_none_or(|only| *name == only.name) && after(name);
-    let mut found: Vec<&Arc<Template>> = state.templates().filter(|it| wanted(&it.name)).take(page.size + 1).collect();
-    let cut = page.cut(&mut found, |template| template.name.to_string());
-    let templates = survey_all(&active, &state, &found).await;
+    let found: Vec<&Arc<Template>> = state.templates().filter(|it| wanted(&it.name)).take(page.size + 1).collect();
+    let surveyed = survey_all(&active, &state, &found).await;
+    let (templates, page) = page.fill(surveyed.into_iter().map(|it| (it.template.clone(), it)));
     // A member that no longer leads has no connections to agents.
     if !active.handle.view().leads {
         return Err(Failure::Moved);
     }
-    Ok(v1::TemplateInventoryReply { templates, page: Some(cut), revision: state.revision().0 })
+    Ok(v1::TemplateInventoryReply { templates, page, revision: state.revision().0 })
 }
 
 /// Returns what every node finds of `templates`.

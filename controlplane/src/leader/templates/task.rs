@@ -23,6 +23,11 @@ pub struct Task<T> {
 }
 
 impl<T> Task<T> {
+    /// Returns the id of its operation.
+    pub fn operation(&self) -> String {
+        self.awaited.operation.clone()
+    }
+
     /// Waits for the result. The first progress report is empty: the task may wait behind others on its node.
     pub async fn finish(self, on_progress: impl Fn(wire::TaskProgress)) -> Result<T, Problem> {
         on_progress(wire::TaskProgress::default());

@@ -35,11 +35,17 @@ pub async fn verify(
     let node = places::node(&state, &request.node)?;
     let task = task::on_copies(&active, &state, node, What::VerifyTemplates, &places).await?;
     Ok(Caller::serve(permit, |caller| async move {
-        let node = task.node.name.clone();
+        let (node, operation) = (task.node.name.clone(), task.operation());
         let reply = |phase: v1::ImportPhase| Reply { node: node.to_string(), phase: phase.into(), ..Reply::default() };
         let report = |step: wire::TaskProgress| {
             let wire::TaskProgress { bytes, bytes_total, entries, .. } = step;
-            caller.report(Reply { bytes, bytes_total, entries, ..reply(v1::ImportPhase::of(step.phase())) });
+            caller.report(Reply {
+                bytes,
+                bytes_total,
+                entries,
+                operation: operation.clone(),
+                ..reply(v1::ImportPhase::of(step.phase()))
+            });
         };
         let found = caller.while_connected(task.finish(report)).await??;
         Ok(Reply { copies: places::copies(&node, &places, &found), ..reply(v1::ImportPhase::Done) })

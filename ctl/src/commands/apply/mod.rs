@@ -136,7 +136,8 @@ pub(super) async fn make(session: &Session, what: What, desired: i32, restart: b
             session.client.ask(request).await.map(|it| it.revision)
         }
         What::Network(network) => {
-            let request = v1::RegisterNetworkRequest { request_id, network: Some(network), replace: false };
+            let request =
+                v1::RegisterNetworkRequest { request_id, network: Some(network), replace: false, ..Default::default() };
             session.client.ask(request).await.map(|it| it.revision)
         }
         What::Folder(folder) => session
@@ -144,19 +145,23 @@ pub(super) async fn make(session: &Session, what: What, desired: i32, restart: b
             .ask(v1::RegisterFolderRequest { request_id, folder: Some(folder) })
             .await
             .map(|it| it.revision),
-        What::Group(spec) => {
-            session.client.ask(v1::ApplyGroupRequest { request_id, spec: Some(spec) }).await.map(|it| it.revision)
-        }
-        What::Service(service) => session
+        What::Group(spec) => session
             .client
-            .ask(v1::ApplyServiceRequest { request_id, service: Some(service) })
+            .ask(v1::ApplyGroupRequest { request_id, spec: Some(spec), ..Default::default() })
             .await
             .map(|it| it.revision),
-        What::Disk(disk) => {
-            session.client.ask(v1::ApplyDiskRequest { request_id, disk: Some(disk) }).await.map(|it| it.revision)
-        }
+        What::Service(service) => session
+            .client
+            .ask(v1::ApplyServiceRequest { request_id, service: Some(service), ..Default::default() })
+            .await
+            .map(|it| it.revision),
+        What::Disk(disk) => session
+            .client
+            .ask(v1::ApplyDiskRequest { request_id, disk: Some(disk), ..Default::default() })
+            .await
+            .map(|it| it.revision),
         What::BackupTarget(target) => {
-            let request = v1::ApplyBackupTargetRequest { request_id, target: Some(target) };
+            let request = v1::ApplyBackupTargetRequest { request_id, target: Some(target), ..Default::default() };
             session.client.ask_slowly(request).await.map(|it| it.revision)
         }
         What::Node(v1::NodeSpec { role: 0, .. }) => Ok(0),
@@ -165,7 +170,7 @@ pub(super) async fn make(session: &Session, what: What, desired: i32, restart: b
         }
         What::Container(spec) => {
             let request =
-                v1::ApplyContainerRequest { request_id, spec: Some(spec), desired, restart, if_revision: None };
+                v1::ApplyContainerRequest { request_id, spec: Some(spec), desired, restart, ..Default::default() };
             session.client.ask(request).await.map(|it| it.revision)
         }
     }
@@ -273,7 +278,7 @@ async fn plan(session: &Session, objects: &[Object], how: v1::PlanManifestReques
         let fit = left.iter().take(AT_ONCE).take_while(fits).count().max(1).min(left.len());
         let (now, later) = left.split_at(fit);
         let part = Some(manifest::message(used.iter().chain(now)));
-        let request = v1::PlanManifestRequest { manifest: part, ..how };
+        let request = v1::PlanManifestRequest { manifest: part, ..how.clone() };
         let reply = session.client.ask(request).await.context("compare with the cluster")?;
         let answered = reply.changes.into_iter().map(Some).chain(std::iter::repeat(None));
         let known = if changes.is_empty() { 0 } else { used.len() };

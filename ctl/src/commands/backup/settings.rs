@@ -115,7 +115,11 @@ pub async fn restore_notifications(
         session.client.ask(v1::ListNotificationsRequest::default()).await.context("list the notifications")?.targets;
     for target in cluster.notification_targets.iter().filter(|it| here.iter().all(|own| own.name != it.name)) {
         let what = format!("notification target {}", target.name);
-        let request = v1::ApplyNotificationTargetRequest { request_id: String::new(), target: Some(target.clone()) };
+        let request = v1::ApplyNotificationTargetRequest {
+            request_id: String::new(),
+            target: Some(target.clone()),
+            ..Default::default()
+        };
         let result = session.order(request, &format!("create {what}")).await;
         rebuild.attempt(&what, &format!("sends to {} again", target.destination), result);
     }

@@ -265,7 +265,8 @@ fn ensure_open(checked: &v1::CheckBackupTargetReply, subject: &str) -> Result<()
 
 pub(super) async fn apply(session: &Session, target: v1::BackupTarget) -> Result<v1::Change> {
     let doing = format!("set up backup target {}", target.name);
-    let request = v1::ApplyBackupTargetRequest { request_id: String::new(), target: Some(target) };
+    let request =
+        v1::ApplyBackupTargetRequest { request_id: String::new(), target: Some(target), ..Default::default() };
     session.client.ask_slowly(request).await.context(doing)
 }
 

@@ -358,6 +358,7 @@ mod tests {
             role: role as i32,
             reachable: id != 3,
             matched_index: 9,
+            reference: format!("@m{id}"),
         }
     }
 

@@ -99,7 +99,12 @@ pub async fn set(session: &Session, Set { name, default, definition, plan, resta
             v1::SetNameServersRequest { request_id: String::new(), network: name, name_servers, search_domain };
         session.change(request, &doing, &done).await?;
     } else {
-        let request = v1::RegisterNetworkRequest { request_id: String::new(), network: Some(after), replace: true };
+        let request = v1::RegisterNetworkRequest {
+            request_id: String::new(),
+            network: Some(after),
+            replace: true,
+            ..Default::default()
+        };
         session.change(request, &doing, &done).await?;
     }
     if restart {
@@ -172,7 +177,12 @@ fn translated(pool: &str, from: Subnet, to: Subnet) -> Option<String> {
 
 /// Registers a network or changes it, and returns the revision.
 pub async fn replace(session: &Session, network: v1::Network) -> Result<u64, Failure> {
-    let request = v1::RegisterNetworkRequest { request_id: String::new(), network: Some(network), replace: true };
+    let request = v1::RegisterNetworkRequest {
+        request_id: String::new(),
+        network: Some(network),
+        replace: true,
+        ..Default::default()
+    };
     session.client.ask(request).await.map(|change| change.revision)
 }
 

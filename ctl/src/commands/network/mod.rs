@@ -230,7 +230,8 @@ async fn add(session: &Session, name: &str, plan: NetworkOptions) -> Result<()> 
             network.name_servers = offered.name_servers;
         }
     }
-    let request = v1::RegisterNetworkRequest { request_id, network: Some(network), replace: false };
+    let request =
+        v1::RegisterNetworkRequest { request_id, network: Some(network), replace: false, ..Default::default() };
     let change = session.order(request, &format!("register network {name}")).await?;
     if is_default {
         let request = v1::SetDefaultNetworkRequest { request_id: String::new(), network: name.to_owned() };

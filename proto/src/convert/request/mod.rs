@@ -4,6 +4,7 @@
 mod access;
 pub(super) mod backups;
 mod jobs;
+mod masks;
 mod oidc;
 mod planned_work;
 mod references;
@@ -23,6 +24,7 @@ use cluster::{
     RequestId, Resources, RestartCondition, Role, SecretHash, Span, State, TemplateKind,
 };
 
+use self::masks::Masked;
 use super::command::annotations;
 use super::spec::{self, SpecDefaults};
 use super::{ConvertError, Result, choice, name, required};
@@ -73,6 +75,11 @@ pub trait Mutation: Identified {
     /// The same for this request: a request with several alternatives knows which was chosen.
     fn paths(&self) -> Paths {
         Self::path_of
+    }
+
+    /// Whether it has a field mask that leaves something out, so that its command depends on the stored object.
+    fn has_partial_mask(&self) -> bool {
+        false
     }
 
     /// Returns the command, with names looked up in `state`. `apply` decides whether it can be carried out.
@@ -226,9 +233,9 @@ identified!(
 );
 
 /// Requests whose command is a single expression. Before it stands the field that holds the object, or the function
-/// that names its fields if they have other names than elsewhere.
+/// that names its fields if they have other names than elsewhere. A request with a field mask names `Masked`.
 macro_rules! mutations {
-    ($($request:ident $($object:literal)? $([$paths:expr])?, $said:ident, $state:ident => $command:expr;)+) => {$(
+    ($($request:ident $($object:literal)? $([$paths:expr])? $(: $masked:ident)?, $said:ident, $state:ident => $command:expr;)+) => {$(
         identified!($request);
 
         impl Mutation for v1::$request {
@@ -238,8 +245,13 @@ macro_rules! mutations {
                 $paths(field)
             })?
 
+            $(fn has_partial_mask(&self) -> bool {
+                $masked::is_partial(self)
+            })?
+
             fn command(self, $state: &State) -> Result<Command> {
                 let $said = self;
+                $(let $said = $masked::completed($said, $state)?;)?
                 $command
             }
         }
@@ -314,7 +326,7 @@ mutations! {
     RemoveNodeRequest, said, state => Ok(Command::RemoveNode { node: node(state, "node", &said.node)?.id });
 
     CreateContainerRequest "spec", said, state => create_container(said, state);
-    ApplyContainerRequest "spec", said, state => apply_container(said, state);
+    ApplyContainerRequest "spec": Masked, said, state => apply_container(said, state);
     StartContainerRequest, said, state => desired(state, &said.container, Desired::Running);
     StopContainerRequest, said, state => super::repairs::stop(&said, state);
     UndeleteContainerRequest, said, state => super::repairs::undelete(&said, state);
@@ -379,7 +391,7 @@ mutations! {
     AddGroupRequest "spec", said, state => {
         groups::asked(said.spec, state).map(|(group, spec)| Command::Group(GroupCommand::Add { group, spec }))
     };
-    ApplyGroupRequest "spec", said, state => {
+    ApplyGroupRequest "spec": Masked, said, state => {
         groups::asked(said.spec, state).map(|(group, spec)| Command::Group(GroupCommand::Apply { group, spec }))
     };
     RemoveGroupRequest, said, _state => Ok(Command::Group(GroupCommand::Remove { group: name("group", &said.group)? }));
@@ -396,14 +408,14 @@ mutations! {
     ExportContainerRequest, said, state => jobs::export(&said, state);
     ImportContainerRequest "spec", said, state => jobs::import(said, state);
 
-    ApplyNotificationTargetRequest [notification::target_path], said, _state => {
+    ApplyNotificationTargetRequest [notification::target_path]: Masked, said, _state => {
         notification::set_target(required("target", said.target)?).map_err(|error| error.under("target"))
     };
     RemoveNotificationTargetRequest, said, _state => {
         Ok(Command::Notification(NotificationCommand::RemoveTarget { name: name("target", &said.target)? }))
     };
 
-    ApplyBackupTargetRequest [backups::target_path], said, state => {
+    ApplyBackupTargetRequest [backups::target_path]: Masked, said, state => {
         backups::set_target(state, required("target", said.target)?).map_err(|error| error.under("target"))
     };
     RemoveBackupTargetRequest, said, _state => Ok(Command::Backup(BackupCommand::RemoveTarget { name: name("target", &said.target)? }));
@@ -439,7 +451,7 @@ mutations! {
     VerifyCopiesRequest, said, state => storages::verify(said, state);
     RepairCopiesRequest, said, state => storages::repair(said, state);
     RemoveStorageRequest, said, _state => Ok(Command::RemoveStorage { name: name("storage", &said.storage)? });
-    RegisterNetworkRequest "network", said, state => {
+    RegisterNetworkRequest "network": Masked, said, state => {
         let network = required("network", said.network)?;
         networks::register(state, network, said.replace).map_err(|error| error.under("network"))
     };
@@ -448,7 +460,7 @@ mutations! {
     CreateDiskRequest [disks::create_path], said, state => {
         disks::define(state, said.disk, |spec| DiskCommand::Create { spec, format: said.format })
     };
-    ApplyDiskRequest "disk", said, state => disks::define(state, said.disk, DiskCommand::Apply);
+    ApplyDiskRequest "disk": Masked, said, state => disks::define(state, said.disk, DiskCommand::Apply);
     RemoveDiskRequest, said, _state => Ok(Command::Disk { disk: name("disk", &said.disk)?, command: DiskCommand::Remove });
     MoveDiskRequest, said, state => disks::moved(state, &said);
     FreeDiskRequest, said, state => disks::about(state, &said.disk, DiskCommand::Free { now: said.now });
@@ -459,7 +471,7 @@ mutations! {
     };
 
     CreateServiceRequest "service", said, state => services::define(state, said.service, ServiceCommand::Create);
-    ApplyServiceRequest "service", said, state => services::define(state, said.service, ServiceCommand::Apply);
+    ApplyServiceRequest "service": Masked, said, state => services::define(state, said.service, ServiceCommand::Apply);
     RemoveServiceRequest, said, _state => {
         Ok(Command::Service { service: name("service", &said.service)?, command: ServiceCommand::Remove })
     };
@@ -520,6 +532,13 @@ macro_rules! submitted {
                 }
             }
 
+            fn has_partial_mask(&self) -> bool {
+                match &self.change {
+                    $(Some(Change::$variant(change)) => change.has_partial_mask(),)+
+                    None => false,
+                }
+            }
+
             fn command(self, state: &State) -> Result<Command> {
                 match required("change", self.change)? {
                     $(Change::$variant(change) => change.command(state).map_err(|error| error.under($field)),)+
@@ -575,12 +594,22 @@ fn create_container(request: v1::CreateContainerRequest, state: &State) -> Resul
 }
 
 fn apply_container(request: v1::ApplyContainerRequest, state: &State) -> Result<Command> {
-    let v1::ApplyContainerRequest { request_id: _, spec: said, desired, restart, if_revision } = request;
+    let is_partial = request.is_partial();
+    let v1::ApplyContainerRequest { request_id: _, spec: said, desired, restart, if_revision, update_mask: _ } =
+        request;
     let (said, desired) = (required("spec", said)?, desired_at_first(desired)?);
     let there = Name::new(&said.name).ok().and_then(|name| state.container_named(&name));
     let defaults = there.map_or_else(|| SpecDefaults::of_new(state), |container| SpecDefaults::of(container));
     let (spec, annotations) = spec::asked(said, state, &defaults).map_err(|error| error.under("spec"))?;
     there.map_or(Ok(()), |there| templates::may_change(state, there, &spec)).map_err(|error| error.under("spec"))?;
+    // The fields outside the mask come from `state`, and must not undo a change that is still on its way into the log.
+    let if_revision = match there.map(|it| it.created.max(it.revised).0) {
+        _ if !is_partial => if_revision,
+        Some(read) => {
+            Some(if_revision.map_or(read, |given| if given > state.revision().0 { given } else { given.min(read) }))
+        }
+        None => if_revision.or(Some(0)),
+    };
     Ok(Command::ApplyContainer {
         spec: Arc::new(spec),
         annotations: Arc::new(annotations),

@@ -61,16 +61,24 @@ fn reference(field: &str, text: &str, prefix: char) -> Result<Reference> {
     })
 }
 
+/// Returns the error for an unknown object. An id without its `@` is never looked up: a name such as `c1` would
+/// then lead to a stranger as soon as its own object is deleted.
+fn unknown(field: &str, kind: &str, text: &str, list: &str) -> ConvertError {
+    let is_bare_id = text.strip_prefix(&kind[..1]).is_some_and(|digits| digits.parse::<u64>().is_ok());
+    let hint = match is_bare_id {
+        true => format!("{text} is taken for a name; write `@{text}` for the {kind} with that id"),
+        false => format!("`quoratectl {list}` shows the {kind}s"),
+    };
+    ConvertError::not_found(field, format!("there is no {kind} {text}")).hint(hint)
+}
+
 /// Returns the node that `text` names.
 pub fn node<'s>(state: &'s State, field: &str, text: &str) -> Result<&'s Arc<Node>> {
     let found = match reference(field, text, 'n')? {
         Reference::Name(name) => state.node_named(&name),
         Reference::Id(id) => state.node(NodeId(id)),
     };
-    found.ok_or_else(|| {
-        ConvertError::not_found(field, format!("there is no node {text}"))
-            .hint("`quoratectl node list` shows the nodes")
-    })
+    found.ok_or_else(|| unknown(field, "node", text, "node list"))
 }
 
 /// Returns the node in a list of owners. A list may still have the id of a node that was removed.
@@ -103,10 +111,7 @@ pub fn container<'s>(state: &'s State, field: &str, text: &str) -> Result<&'s Ar
         Reference::Name(name) => state.container_named(&name),
         Reference::Id(id) => state.container(ContainerId(id)),
     };
-    found.ok_or_else(|| {
-        ConvertError::not_found(field, format!("there is no container {text}"))
-            .hint("`quoratectl container list` shows the containers")
-    })
+    found.ok_or_else(|| unknown(field, "container", text, "container list"))
 }
 
 /// Returns the member that `text` names.
@@ -115,8 +120,5 @@ pub fn member(state: &State, field: &str, text: &str) -> Result<MemberId> {
         Reference::Name(name) => state.members().find(|member| member.name == name),
         Reference::Id(id) => state.member(MemberId(id)),
     };
-    found.map(|member| member.id).ok_or_else(|| {
-        ConvertError::not_found(field, format!("there is no member {text}"))
-            .hint("`quoratectl cluster status` shows the members")
-    })
+    found.map(|member| member.id).ok_or_else(|| unknown(field, "member", text, "cluster status"))
 }

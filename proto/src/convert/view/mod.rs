@@ -68,6 +68,7 @@ pub fn node(state: &State, node: &Node, sight: Sight) -> v1::Node {
     let resources = |of: cluster::Resources| v1::Resources { cpu_millis: of.cpu_millis, memory_bytes: of.memory_bytes };
     let lines = |texts: &[std::sync::Arc<str>]| texts.iter().map(|text| text.to_string()).collect();
     v1::Node {
+        reference: format!("@{}", node.id),
         id: node.id.to_string(),
         name: node.name.to_string(),
         role: role.into(),
@@ -202,6 +203,7 @@ pub fn container(state: &State, container: &Container, suspect: impl Fn(NodeId) 
         None => text,
     };
     v1::Container {
+        reference: format!("@{}", container.id),
         revision: container.created.max(container.revised).0,
         id: container.id.to_string(),
         spec: Some(spec::shown(state, container, &container.spec)),
@@ -533,6 +535,7 @@ pub fn member(membership: &Membership, member: &Member) -> v1::Member {
         v1::MemberRole::Unspecified
     };
     v1::Member {
+        reference: format!("@{}", member.id),
         id: id.0,
         name: name.to_string(),
         address: Some(v1::MemberAddress { api: api_address.to_string(), peer: peer_address.to_string() }),

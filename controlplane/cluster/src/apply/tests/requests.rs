@@ -72,6 +72,33 @@ fn sessions_are_bounded_and_the_eldest_goes_first() {
     assert_eq!(story.apply(old).outcome, Err(Rejected::RequestExpired));
 }
 
+/// Fifty daemons make a request now and then, while short sessions of one or two requests come and go.
+#[test]
+fn sessions_in_steady_use_outlast_newer_ones_from_their_level_on() {
+    const DAEMONS: u128 = 50;
+    let (before, since) = (crate::level::SESSION_USE - 1, crate::level::SESSION_USE);
+    for (level, requests) in [(before, 1), (since, 1), (since, 2)] {
+        let mut persistent = TestCluster::bare().state.persistent().clone();
+        persistent.feature_level = level;
+        let mut state = State::restore(persistent);
+        let mut settle = |session, sequence| {
+            let entry =
+                Entry { at: WallTime(0), request: request(session, sequence), actor: None, command: Command::Settle };
+            let index = Revision(state.revision().0 + 1);
+            crate::apply(&mut state, index, &entry).outcome
+        };
+        for short in 0..SESSIONS as u64 + 200 {
+            if short % 4_000 == 0 {
+                (0..DAEMONS).for_each(|daemon| drop(settle(daemon, short)));
+            }
+            (0..requests).for_each(|sequence| assert!(settle(DAEMONS + u128::from(short), sequence).is_ok()));
+        }
+        assert!((0..DAEMONS).all(|daemon| settle(daemon, u64::MAX).is_ok() == (level == since)), "level {level}");
+        assert_eq!(settle(DAEMONS, 0), Err(Rejected::RequestExpired), "what was dropped is not carried out again");
+        assert_eq!(state.hash(), State::restore(state.persistent().clone()).hash());
+    }
+}
+
 /// Sessions from a thousand years ahead, more than are remembered. Without a limit every session of a right clock would
 /// count as forgotten.
 #[test]

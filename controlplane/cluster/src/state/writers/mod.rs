@@ -15,7 +15,6 @@ use imbl::OrdMap;
 use planted::planted;
 
 use self::container_hash::ContainerHashFields;
-use crate::level::RULES;
 use crate::model::access::{Account, Authorities, JoinToken};
 use crate::model::container::{AntiAffinity, Container, Order, Status};
 use crate::model::decision::Decision;
@@ -33,7 +32,7 @@ use crate::model::settings::Settings;
 use crate::model::storage::Storage;
 use crate::model::template::Template;
 use crate::model::time::WallTime;
-use crate::state::sessions::{EARLIER_WINDOW, Remembered, WINDOW};
+use crate::state::sessions::Remembered;
 use crate::state::{Brake, Claim, DECISIONS, Derived, GroupCount, PersistentState, State};
 
 impl State {
@@ -306,8 +305,8 @@ impl State {
     }
 
     pub(crate) fn remember(&mut self, request: RequestId, remembered: Remembered) {
-        let window = if self.has_level(RULES) { WINDOW } else { EARLIER_WINDOW };
-        self.persistent.sessions.remember(request, remembered, window, &mut self.derived.hash);
+        let level = self.persistent.feature_level;
+        self.persistent.sessions.remember(request, remembered, level, &mut self.derived.hash);
     }
 }
 

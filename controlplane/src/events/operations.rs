@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::State;
+use cluster::{Revision, State};
 use proto::v1::{self, OperationState};
 
-use crate::events::{Batch, Line};
+use super::{Batch, Events, Line};
 
 /// The kind of an operation, and the id or name of its object. An object has one of a kind at a time.
 pub type Key = (&'static str, String);
@@ -27,6 +27,39 @@ pub struct Ended<'b> {
 
 pub fn id_of((kind, object): &Key, revision: u64) -> String {
     if object.is_empty() { format!("{kind}-{revision}") } else { format!("{kind}-{object}-{revision}") }
+}
+
+pub fn id_of_run(run: &cluster::Run) -> String {
+    format!("run-{}", run.number)
+}
+
+pub fn id_of_update(update: &cluster::Update) -> String {
+    format!("update-{}", update.begun.0)
+}
+
+/// Returns the ids of the operations that the change at `revision` has begun, as far as they are still known. `state`
+/// must contain that change.
+pub async fn begun_at(events: &Events, state: &State, revision: Revision) -> Vec<String> {
+    // The answer to a change may overtake its events.
+    drop(events.tip().wait_for(|tip| *tip >= revision).await);
+    let batch = events.kept_from(revision, 1).batches.pop().filter(|it| it.revision == revision);
+    let mut ids = Vec::new();
+    for line in batch.iter().flat_map(|batch| batch.lines()) {
+        let Some((key, OperationState::Running)) = step(state, line) else { continue };
+        // A drain that is ordered again goes on under its id.
+        let earlier = || Some(Past::until(state, &events.all(), revision).open.get(&key)?.batch.revision);
+        let first = if key.0 == "drain" { earlier().unwrap_or(revision) } else { revision };
+        ids.push(id_of(&key, first.0));
+    }
+    ids.dedup();
+    for runs in [&state.backups().history, &state.backups().runs] {
+        let since = runs.values().rev().take_while(|run| run.asked >= revision);
+        ids.extend(since.filter(|run| run.asked == revision).map(|run| id_of_run(run)));
+    }
+    ids.extend(state.updates().current.iter().filter(|it| it.begun == revision).map(|it| id_of_update(it)));
+    // A repetition gets the same order, whichever runs have ended meanwhile.
+    ids.sort_by(|one, other| (one.len(), one).cmp(&(other.len(), other)));
+    ids
 }
 
 /// Returns what the first event says of an operation. Without that event its id ends in 0.
@@ -59,8 +92,12 @@ impl Ended<'_> {
 
 impl<'b> Past<'b> {
     pub fn of(state: &State, batches: &'b [Arc<Batch>]) -> Past<'b> {
+        Past::until(state, batches, state.revision())
+    }
+
+    fn until(state: &State, batches: &'b [Arc<Batch>], revision: Revision) -> Past<'b> {
         let mut past = Past::default();
-        for line in batches.iter().filter(|it| it.revision <= state.revision()).flat_map(|batch| batch.lines()) {
+        for line in batches.iter().filter(|it| it.revision <= revision).flat_map(|batch| batch.lines()) {
             let Some((key, next)) = step(state, line) else { continue };
             // The epoch that leaves is closed, and may report its start late.
             let is_of_source = |first: &Line| {

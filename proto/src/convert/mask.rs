@@ -1,0 +1,218 @@
+//! Field masks: combines the fields that a request names with the other fields of the stored object. Works on any
+//! message. The rules are in `common.proto`.
+
+use prost::Message;
+use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage as _, Value};
+
+use super::{ConvertError, Result};
+use crate::rest::message;
+
+/// Returns the mask that names each field of a message, such as `quorate.v1.Disk`, and no field of a later version.
+pub fn known_fields(name: &str) -> Vec<String> {
+    fn collect(message: &MessageDescriptor, prefix: &str, paths: &mut Vec<String>) {
+        for field in message.fields() {
+            match inner(&field) {
+                Some(inner) => collect(&inner, &format!("{prefix}{}.", field.name()), paths),
+                None => paths.push(format!("{prefix}{}", field.name())),
+            }
+        }
+    }
+    let mut paths = Vec::new();
+    collect(&message(name), "", &mut paths);
+    paths
+}
+
+/// Whether `mask` leaves out a field of the message `name`, so that a member must not ignore it.
+pub fn is_partial(name: &str, mask: &[String]) -> bool {
+    fn covers(message: &MessageDescriptor, paths: &[&str]) -> bool {
+        message.fields().all(|field| match named(&field, paths) {
+            Named::Not => false,
+            Named::Whole => true,
+            Named::Parts(paths) => inner(&field).is_some_and(|inner| covers(&inner, &paths)),
+        })
+    }
+    !mask.is_empty() && !covers(&message(name), &borrowed(mask))
+}
+
+/// Refuses the first path that is not a field of the message `name`.
+pub fn check(name: &str, mask: &[String]) -> Result<()> {
+    let root = message(name);
+    for (place, path) in mask.iter().enumerate() {
+        let step = |message: Option<MessageDescriptor>, part: &str| {
+            Some(inner(&message?.fields().find(|field| is_called(field, part))?))
+        };
+        if path.split('.').try_fold(Some(root.clone()), step).is_none() {
+            let problem = format!("{:?} is not a field of {}", crate::excerpt(path.clone()), root.name());
+            let hint = "write a path such as `resources.memory_bytes`; a map is named as a whole";
+            return Err(ConvertError::invalid(format!("update_mask[{place}]"), problem).hint(hint));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the mask for the objects in one list of a manifest.
+pub fn of_list(mask: &[String], list: &str) -> Vec<String> {
+    let field = message("quorate.v1.Manifest").get_field_by_name(list).filter(|_| !mask.is_empty());
+    match field.map(|field| named(&field, &borrowed(mask))) {
+        None | Some(Named::Whole) => Vec::new(),
+        Some(Named::Not) => vec!["name".to_owned()],
+        Some(Named::Parts(paths)) => paths.into_iter().map(str::to_owned).collect(),
+    }
+}
+
+/// Returns `sent` with the fields of `stored` that `mask` does not name. `name` is their type.
+pub(super) fn merged<M: Message + Default>(name: &str, mask: &[String], sent: &M, stored: &M) -> M {
+    let [sent, stored] = [sent, stored].map(|it| {
+        DynamicMessage::decode(message(name), &it.encode_to_vec()[..]).expect("a message fits its own descriptor")
+    });
+    merge_object(&sent, &stored, &borrowed(mask)).transcode_to().expect("a message fits its own descriptor")
+}
+
+/// As [`merge`], for an object or an item of a list. Its first field identifies it, and needs no path.
+fn merge_object(sent: &DynamicMessage, stored: &DynamicMessage, paths: &[&str]) -> DynamicMessage {
+    let key = sent.descriptor().get_field(1).filter(|key| matches!(named(key, paths), Named::Not));
+    let paths: Vec<&str> = paths.iter().copied().chain(key.as_ref().map(FieldDescriptor::name)).collect();
+    merge(sent, stored, &paths)
+}
+
+fn merge(sent: &DynamicMessage, stored: &DynamicMessage, paths: &[&str]) -> DynamicMessage {
+    let mut merged = stored.clone();
+    for field in sent.descriptor().fields() {
+        let (is_sent, given, kept) = (sent.has_field(&field), sent.get_field(&field), stored.get_field(&field));
+        let value = match (named(&field, paths), &*given, &*kept) {
+            (Named::Not, ..) => continue,
+            (Named::Parts(paths), Value::List(given), Value::List(kept)) => {
+                Some(Value::List(merge_items(given, kept, &paths)))
+            }
+            // An alternative of a `oneof` goes as a whole, or it would displace the one that is sent.
+            (Named::Parts(paths), Value::Message(given), Value::Message(kept))
+                if is_sent || field.containing_oneof().is_none_or(|it| it.is_synthetic()) =>
+            {
+                Some(merge(given, kept, &paths)).filter(|it| is_sent || it.encoded_len() > 0).map(Value::Message)
+            }
+            (_, given, _) => is_sent.then(|| given.clone()),
+        };
+        match value {
+            Some(value) => merged.set_field(&field, value),
+            None => merged.clear_field(&field),
+        }
+    }
+    merged
+}
+
+/// Merges each item with a stored one that has the same first field, if possible with one that it does not change.
+fn merge_items(sent: &[Value], stored: &[Value], paths: &[&str]) -> Vec<Value> {
+    let mut unused: Vec<&DynamicMessage> = stored.iter().filter_map(Value::as_message).collect();
+    let item = |sent: &DynamicMessage| {
+        let is_namesake = |stored: &DynamicMessage| stored.get_field_by_number(1) == sent.get_field_by_number(1);
+        let is_same =
+            |stored: &DynamicMessage| merge_object(sent, stored, paths).encode_to_vec() == stored.encode_to_vec();
+        let place = unused.iter().position(|it| is_same(it)).or_else(|| unused.iter().position(|it| is_namesake(it)));
+        Value::Message(place.map_or_else(|| sent.clone(), |place| merge_object(sent, unused.remove(place), paths)))
+    };
+    sent.iter().filter_map(Value::as_message).map(item).collect()
+}
+
+/// How much of a field a mask names.
+enum Named<'p> {
+    Not,
+    Whole,
+    /// The paths below the field.
+    Parts(Vec<&'p str>),
+}
+
+fn named<'p>(field: &FieldDescriptor, paths: &[&'p str]) -> Named<'p> {
+    let mut parts = Vec::new();
+    for path in paths {
+        match path.split_once('.') {
+            None if is_called(field, path) => return Named::Whole,
+            Some((first, rest)) if is_called(field, first) => parts.push(rest),
+            _ => {}
+        }
+    }
+    if parts.is_empty() { Named::Not } else { Named::Parts(parts) }
+}
+
+fn is_called(field: &FieldDescriptor, name: &str) -> bool {
+    field.name() == name || field.json_name() == name
+}
+
+/// Returns the type of `field`, if a path can go on into it.
+fn inner(field: &FieldDescriptor) -> Option<MessageDescriptor> {
+    match field.kind() {
+        Kind::Message(inner) if !field.is_map() && inner.fields().len() > 0 => Some(inner),
+        _ => None,
+    }
+}
+
+fn borrowed(mask: &[String]) -> Vec<&str> {
+    mask.iter().map(String::as_str).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::rest::from_value;
+    use crate::v1;
+
+    const SPEC: &str = "quorate.v1.ContainerSpec";
+
+    fn mask(paths: &str) -> Vec<String> {
+        paths.split(' ').map(str::to_owned).collect()
+    }
+
+    #[track_caller]
+    fn check_merge(mask: &[String], [stored, sent, expected]: [serde_json::Value; 3]) {
+        let spec = |json| from_value::<v1::ContainerSpec>(SPEC, &json).expect("a spec");
+        assert_eq!(merged(SPEC, mask, &spec(sent), &spec(stored)), spec(expected));
+    }
+
+    #[test]
+    fn only_named_fields_change_and_one_that_is_left_out_is_cleared() {
+        let stored = json!({"fuse": true, "priority": 7, "command": ["a"], "restart": {"max": 1, "periodMs": 5}});
+        let sent = json!({"pidsMax": 99, "priority": 0, "restart": {"max": 2, "periodMs": 6}});
+        let expected = json!({"fuse": true, "priority": 0, "restart": {"max": 2, "periodMs": 5}});
+        check_merge(&mask("priority command restart.max"), [stored.clone(), sent, expected]);
+        let expected = json!({"fuse": true, "priority": 7, "command": ["a"]});
+        check_merge(&mask("restart.max restart.periodMs"), [stored, json!({}), expected]);
+    }
+
+    /// The client lacks the DNS servers of an interface, the probe `boot` and the time limit of probes.
+    #[test]
+    fn a_client_keeps_later_fields_inside_the_items_of_a_list() {
+        let mut known = known_fields(SPEC);
+        let later = mask("networks.name_servers health.probes.boot health.probes.timeout_ms");
+        known.retain(|path| !later.contains(path));
+        let lan = json!({"network": "lan", "nameServers": ["10.0.0.1"]});
+        let stored = json!({"networks": [{"network": "wan", "nameServers": ["10.9.0.1"]}, lan]});
+        let sent = json!({"networks": [{"network": "lan", "address": "10.0.0.5"}, {"network": "new"}]});
+        let lan = json!({"network": "lan", "address": "10.0.0.5", "nameServers": ["10.0.0.1"]});
+        check_merge(&known, [stored, sent, json!({"networks": [lan, {"network": "new"}]})]);
+
+        let probes = |probes| json!({"health": {"probes": probes}});
+        let (tcp, boot) = (json!({"tcp": {"port": 1}, "timeoutMs": 5}), json!({"boot": {}, "timeoutMs": 6}));
+        check_merge(&known, [probes(json!([tcp, boot])), probes(json!([{}])), probes(json!([boot]))]);
+        let changed = probes(json!([{"ping": {}, "timeoutMs": 5}]));
+        check_merge(&known, [probes(json!([tcp])), probes(json!([{"ping": {}}])), changed]);
+    }
+
+    #[test]
+    fn a_path_that_is_no_field_is_refused_by_name() {
+        for path in ["colour", "resources.colour", "environment.HOME", "priority.x", "", "restart.", "*"] {
+            let error = check(SPEC, &["pidsMax".into(), path.into()]).expect_err(path);
+            assert!(error.field == "update_mask[1]" && error.problem.contains(&format!("{path:?}")), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_known_fields_of_this_version_leave_nothing_out() {
+        for name in [SPEC, "quorate.v1.Manifest"] {
+            let known = known_fields(name);
+            assert_eq!((check(name, &known), is_partial(name, &known)), (Ok(()), false));
+            assert!(is_partial(name, &known[1..]) && !is_partial(name, &[]));
+        }
+        assert_eq!(of_list(&known_fields("quorate.v1.Manifest"), "containers"), known_fields(SPEC));
+    }
+}
