@@ -28,7 +28,6 @@ pub mod rpc;
 pub mod agents;
 mod alarms;
 mod notify;
-mod oidc;
 mod leader;
 mod loops;
 mod api;

@@ -17,13 +17,14 @@ use tonic::{Code, Request, Response, Status};
 use tracing::warn;
 
 use super::access::{account_token, authority};
+use super::oidc::flow;
 use crate::member::ActiveMember;
 use crate::rpc::cookies::{COOKIE, LABEL, is_session};
 use crate::rpc::error::{self, status};
 use crate::rpc::forwarding::CallContext;
 use crate::rpc::gateway::{Failure, Gateway, Repeat};
 use crate::secret::Secret;
-use crate::{acting, clock, oidc};
+use crate::{acting, clock};
 
 /// Time for this member to apply a session that the leader has acknowledged.
 const APPLIED: Duration = Duration::from_secs(2);
@@ -84,7 +85,7 @@ pub fn options(gateway: &Gateway) -> Result<v1::LoginOptionsReply, Problem> {
 
 pub async fn begin_oidc(gateway: &Gateway) -> Result<v1::BeginOidcLoginReply, Problem> {
     let view = gateway.active()?.handle.view();
-    oidc::begin(&oidc_of(view.state.as_ref().ok_or_else(error::no_state)?)?.provider).await
+    flow::begin(&oidc_of(view.state.as_ref().ok_or_else(error::no_state)?)?.provider).await
 }
 
 /// The leader exchanges the code itself, so that no caller can claim to be a person.
@@ -110,7 +111,7 @@ async fn open_for_person(active: Arc<ActiveMember>, asked: v1::FinishOidcLoginRe
     let session = secret_hash(&asked.secret_hash).map_err(Problem::from)?;
     let state = active.handle.read().await?;
     let oidc = oidc_of(&state)?;
-    let person = oidc::finish(oidc, &asked, clock::cluster_time(&state)).await?;
+    let person = flow::finish(oidc, &asked, clock::cluster_time(&state)).await?;
     if oidc.role_of(&person).is_none() {
         warn!(person = &*person.name, subject = &*person.subject, "refused a login without a mapping");
         // Earlier logins end too. If that fails, they still end within their 12 hours.

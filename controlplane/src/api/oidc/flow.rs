@@ -1,30 +1,23 @@
 //! Logs people in at an OIDC provider: the authorization code flow with PKCE (OpenID Connect Core 1.0, 3.1; RFC 7636).
 //! Members store nothing between the two steps. The browser keeps the verifier, from which state and nonce follow.
 
-mod signature;
-mod id_token;
-mod provider;
-
 use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use cluster::{Oidc, OidcClaim, OidcProvider, Person, WallTime};
 use proto::{Problem, v1};
-use serde_json::{Map, Value};
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
-use tonic::Code;
 
-pub use self::provider::Provider;
+use super::provider::Provider;
+use super::{Claims, id_token, refused};
 use crate::secret::Secret;
 
 /// Scopes that are asked for if the provider offers them and the admin has named none.
 const USUAL_SCOPES: [&str; 3] = ["profile", "email", "groups"];
 /// Maximum number of characters that are kept of a person's name.
 const NAME_CHARS: usize = 200;
-
-/// What a provider says about a person.
-type Claims = Map<String, Value>;
 
 /// Returns the address at the provider to which a browser goes, and its verifier.
 pub async fn begin(settings: &OidcProvider) -> Result<v1::BeginOidcLoginReply, Problem> {
@@ -120,8 +113,4 @@ fn claim_at<'c>(claims: &'c Claims, name: &str) -> Option<&'c Value> {
         let (outer, inner) = name.split_once('.')?;
         claim_at(claims.get(outer)?.as_object()?, inner)
     })
-}
-
-fn refused(text: impl Into<Box<str>>) -> Problem {
-    Problem::new(Code::Unauthenticated, "login-refused", text).hint("log in again; if that fails too, tell an admin")
 }

@@ -71,12 +71,12 @@ impl<'s> Provider<'s> {
     }
 
     /// Returns the issuer as the provider spells it.
-    pub(super) fn issuer(&self) -> &str {
+    pub fn issuer(&self) -> &str {
         &self.metadata.issuer
     }
 
     /// Whether the provider has this scope. One that lists none has only the standard ones.
-    pub(super) fn offers(&self, scope: &str) -> bool {
+    pub fn offers(&self, scope: &str) -> bool {
         self.metadata.scopes_supported.as_ref().map_or(scope != "groups", |all| all.iter().any(|known| known == scope))
     }
 
@@ -86,7 +86,7 @@ impl<'s> Provider<'s> {
         url.ok_or_else(|| failed(format!("its login page {text} is not an address with https")))
     }
 
-    pub(super) async fn exchange(&self, code: &str, verifier: &str) -> Result<Tokens, Problem> {
+    pub async fn exchange(&self, code: &str, verifier: &str) -> Result<Tokens, Problem> {
         let OidcProvider { client_id, client_secret, redirect_url, .. } = self.settings;
         let mut form = vec![
             ("grant_type", "authorization_code"),
@@ -111,14 +111,14 @@ impl<'s> Provider<'s> {
     }
 
     /// Returns the provider's keys, without those of kinds that are unknown here.
-    pub(super) async fn keys(&self) -> Result<Vec<Jwk>, Problem> {
+    pub async fn keys(&self) -> Result<Vec<Jwk>, Problem> {
         let url = &self.metadata.jwks_uri;
         let set: KeySet = read(self.client.get(url), url, self.deadline).await?;
         Ok(set.keys.into_iter().filter_map(|key| serde_json::from_value(key).ok()).collect())
     }
 
     /// Returns `None` if the provider has no such endpoint.
-    pub(super) async fn userinfo(&self, access_token: &str) -> Result<Option<Claims>, Problem> {
+    pub async fn userinfo(&self, access_token: &str) -> Result<Option<Claims>, Problem> {
         let Some(url) = &self.metadata.userinfo_endpoint else { return Ok(None) };
         read(self.client.get(url).bearer_auth(access_token), url, self.deadline).await.map(Some)
     }

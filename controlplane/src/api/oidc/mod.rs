@@ -1,16 +1,24 @@
-//! Sets up logins by OIDC. `login` carries them out.
+//! Sets up logins by OIDC. `flow` finds out who logs in, and `login` opens their session.
+
+mod signature;
+mod id_token;
+mod provider;
+pub(super) mod flow;
 
 use cluster::OidcProvider;
 use proto::convert::request::oidc_provider;
 use proto::v1::oidc_service_server::OidcService;
 use proto::{Problem, methods, v1};
 use reqwest::Url;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
+use self::provider::Provider;
 use super::change;
-use crate::oidc::Provider;
 use crate::rpc::error::status;
 use crate::rpc::gateway::Gateway;
+
+/// What a provider says about a person.
+type Claims = serde_json::Map<String, serde_json::Value>;
 
 #[derive(Clone)]
 pub struct OidcApi(pub Gateway);
@@ -56,4 +64,8 @@ async fn try_out(settings: &OidcProvider) -> Result<(), Problem> {
         return Err(Problem::invalid("provider.redirect_url", text));
     }
     Provider::discover(settings).await?.authorization_url().map(drop)
+}
+
+fn refused(text: impl Into<Box<str>>) -> Problem {
+    Problem::new(Code::Unauthenticated, "login-refused", text).hint("log in again; if that fails too, tell an admin")
 }
