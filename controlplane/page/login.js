@@ -18,8 +18,9 @@ export async function finishLogin() {
   const { verifier, view = '' } = JSON.parse(sessionStorage.getItem(VISIT) ?? '{}');
   sessionStorage.removeItem(VISIT);
   history.replaceState(null, '', `/${view}`);
-  // Without a visit, the words may be those of anybody who has sent a link.
-  if (error) failure = verifier && new Error(`the provider has refused the login: ${why || error}`);
+  // Without a visit, the parameters may be those of anybody who has sent a link.
+  if (!verifier) return;
+  if (error) failure = new Error(`the provider has refused the login: ${why || error}`);
   else await patiently(() => call('POST /v1/access:finishOidcLogin', { verifier, code, state, issuer: iss }, 20_000)).catch((problem) => (failure = problem));
 }
 
@@ -37,7 +38,7 @@ function patiently(send, tries = 5) {
 
 /** Shows the form until a login succeeds. @param {Problem} refusal The reason why one is needed. @returns {Promise<void>} */
 export async function logIn(refusal) {
-  const oidc = await patiently(() => call('GET /v1/access:loginOptions')).catch(() => undefined);
+  const oidc = await patiently(() => call('GET /v1/access:loginOptions')).catch((problem) => void (failure ||= problem));
   return new Promise((resolve) => {
     /** @param {unknown} problem @returns {void} */
     const draw = (problem) => patch(byId('main'), h('form.card.login', { onsubmit },

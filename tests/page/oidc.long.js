@@ -40,7 +40,8 @@ for (const [Provider, skip] of /** @type {const} */ ([[NpmProvider, false], [Gle
       assert.equal((await logIn('bob')).outcome, 'viewer', algorithm);
     }
 
-    // The first member founded the cluster and leads it. The browser talks to the third.
+    // The browser talks to the third member.
+    await cluster.ctl('cluster', 'transfer-leader', 'member-1');
     const leader = async () => (await cluster.json('cluster', 'status')).leader;
     const before = await leader();
     const duringElection = await logIn('ada', () => cluster.ctl('dev', 'kill', 'node-1', '--service', 'member'));

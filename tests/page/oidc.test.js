@@ -103,6 +103,7 @@ test('an answer that does not belong to this login, client and provider is refus
     [() => forge({}, { alg: 'HS256' }, (text) => createHmac('sha256', provider.secret).update(text).digest()), /signed with HS256/],
     [() => forge({}, { alg: 'none' }, () => Buffer.alloc(0)), /cannot be used.*none/],
     [() => falsify('/me', { sub: 'bob' }), /describes another person/],
+    [() => void (provider.falsify = async (path) => void (path === '/me' && await cluster.ctl('cluster', 'transfer-leader'))), /leader has changed during the login/],
     [() => falsify('configuration', { issuer: 'https://other.example' }), /names another issuer/],
     [() => falsify('configuration', { token_endpoint: `http://localhost:${provider.port}/token` }), /scheme is not allowed/],
     [() => falsify('configuration', { authorization_endpoint: 'javascript:1' }), /not an address with https/],
@@ -118,6 +119,18 @@ test('an answer that does not belong to this login, client and provider is refus
   forge({ aud: ['quorate', 'other'], azp: 'quorate' });
   await begin();
   await isLoggedIn('ada-example-org');
+  assert.deepEqual(Object.keys(provider.tokenRequest).sort(), ['code', 'code_verifier', 'grant_type', 'redirect_uri']);
+});
+
+test('a provider whose `userinfo` fails is enough only if its ID token has the groups', async () => {
+  await press('Log out');
+  for (const claims of [{}, { groups: ['Cluster Admins'], preferred_username: 'Ada@example.org' }]) {
+    forge(claims);
+    const forged = provider.falsify;
+    provider.falsify = (path, answer) => (path === '/me' ? 'not JSON' : forged?.(path, answer));
+    await begin();
+    await (claims.groups ? isLoggedIn('ada-example-org') : isRefused(/the answer of .*\/me is wrong/));
+  }
 });
 
 test('a code counts once, and only with its own state, verifier and issuer', async () => {

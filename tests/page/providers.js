@@ -67,6 +67,8 @@ export class NpmProvider extends Base {
   key;
   /** @type {((path: string, answer: any) => any) | undefined} Replaces its answers in JSON, to play a faulty provider. */
   falsify;
+  /** The fields of the last exchange of a code. */
+  tokenRequest = {};
   /** @type {import('node:https').Server | undefined} */
   #server;
 
@@ -84,7 +86,8 @@ export class NpmProvider extends Base {
     });
     provider.use(async (context, next) => {
       await next();
-      if (context.response.is('json')) context.body = this.falsify?.(context.path, context.body) ?? context.body;
+      if (context.path === '/token') this.tokenRequest = Object(context).oidc.body;
+      if (context.response.is('json')) context.body = await this.falsify?.(context.path, context.body) ?? context.body;
       // Its pages would fetch a font from the internet.
       context.set('content-security-policy', "default-src 'self' 'unsafe-inline'");
     });

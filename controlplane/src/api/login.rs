@@ -62,7 +62,7 @@ async fn open(active: Arc<ActiveMember>, asked: v1::LogInRequest) -> Result<v1::
     let end = WallTime(now.0.saturating_add(SESSION_LASTS.as_millis()));
     let token = AccountToken {
         secret: secret_hash(&asked.secret_hash).map_err(Problem::from)?,
-        label: if is_session(shown) { Arc::clone(&shown.label) } else { format!("{LABEL}{}", asked.token_id).into() },
+        label: format!("{LABEL}{}", shown.label.strip_prefix(LABEL).unwrap_or(&asked.token_id)).into(),
         created: now,
         expires: Some(shown.expires.map_or(end, |earlier| earlier.min(end))),
         ends_with: account.person.as_ref().map(|_| shown.ends_with.unwrap_or(shown.secret)),

@@ -14,9 +14,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::{AccountRole, MemberId, SecretHash, State};
+use futures_util::StreamExt as _;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body::{Frame, SizeHint};
-use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use http_body_util::{BodyExt as _, BodyStream, LengthLimitError, Limited, StreamBody};
 use proto::convert::redaction::Answers;
 use proto::{Needs, Problem, WITHOUT_LOGIN_BYTES, needs, v1};
 use tls::{Caller, Token, TokenKind, Way};
@@ -54,6 +55,8 @@ const REMEMBERED: usize = 1_000;
 /// the OIDC provider. A login takes three.
 const OPEN_CALLS: u64 = 20;
 const OPEN_CALLS_PER_CLIENT: u64 = 5;
+/// Time for the request of such a call. One that stalls would keep its place among the calls under way.
+const OPEN_REQUEST_WITHIN: Duration = Duration::from_secs(10);
 
 /// Decides who may call what. Cheap to clone.
 #[derive(Clone)]
@@ -265,7 +268,10 @@ pub(crate) fn has_role(actor: &Actor, needed: AccountRole) -> Result<(), Problem
         return Ok(());
     }
     let text = format!("{} has the role {}, and this needs {needed}", actor.name, actor.role);
-    let hint = format!("an administrator can change it: `quoratectl account create {} --role {needed}`", actor.name);
+    let hint = format!(
+        "an administrator can change it: `quoratectl account create {} --role {needed}`, or `oidc map` for a company login",
+        actor.name
+    );
     Err(Problem::new(Code::PermissionDenied, "role-too-low", text).hint(hint))
 }
 
@@ -279,7 +285,7 @@ fn account_with(state: &State, secret: SecretHash) -> Result<Actor, Problem> {
         )
         .hint(
             "ask an administrator for another one; root on a member's machine creates one with \
-             `quoratectl account token NAME`",
+             `quoratectl account token NAME`. With a company login, the web UI gives you one",
         )
     };
     let account = state
@@ -377,9 +383,7 @@ where
         };
         match self.auth.admit(&mut request, needs) {
             Ok(_) if needs.without_login => {
-                let request =
-                    request.map(|body| Body::new(Limited::new(body, WITHOUT_LOGIN_BYTES).map_err(unreadable)));
-                Passing::Called { call: Box::pin(self.inner.call(request)), held: None }
+                Passing::Called { call: Box::pin(self.inner.call(request.map(bounded))), held: None }
             }
             Ok(actor) => {
                 let is_local = request.extensions().get::<Caller>().is_some_and(|caller| caller.way == Way::Local);
@@ -399,6 +403,12 @@ where
             Err(problem) => Passing::Refused(Some(Status::from(problem).into_http())),
         }
     }
+}
+
+/// Returns the request of a call without a login, within its limits of size and time.
+fn bounded(body: Body) -> Body {
+    let small = Limited::new(body, WITHOUT_LOGIN_BYTES).map_err(unreadable);
+    Body::new(StreamBody::new(BodyStream::new(small).take_until(sleep(OPEN_REQUEST_WITHIN))))
 }
 
 fn unreadable(error: Box<dyn std::error::Error + Send + Sync>) -> Status {

@@ -375,6 +375,15 @@ fn a_session_of_the_page_cannot_replace_itself_by_a_token() {
     let cookie = opened.lines().find_map(|line| line.strip_prefix("set-")?.split(';').next()).expect(&opened);
     let replaced = post("/v1/access:replaceToken", cookie, json!({ "secretHash": "7".repeat(32), "label": "mine" }));
     assert!(replaced.contains("a session of the web UI cannot be replaced"), "{replaced}");
+
+    // A token that poses as a session of OIDC still takes its own sessions with it.
+    let posing = good(&host.root(&["account", "token", "alice", "--label", cluster::OIDC_SESSION, "-o", "json"]));
+    let bearer = format!("authorization: Bearer {}", posing["token"].as_str().expect("a token"));
+    let opened = post("/v1/access:login", &bearer, json!({}));
+    let cookie = opened.lines().find_map(|line| line.strip_prefix("set-")?.split(';').next()).expect(&opened);
+    post("/v1/access:logout", &bearer, json!({}));
+    let again = post("/v1/access:login", cookie, json!({}));
+    assert!(again.contains("unknown-token"), "{again}");
 }
 
 #[test]

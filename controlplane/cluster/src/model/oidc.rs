@@ -18,7 +18,7 @@ pub struct Oidc {
     pub mappings: Arc<[OidcMapping]>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, StableHash)]
+#[derive(Clone, PartialEq, Eq, StableHash)]
 pub struct OidcProvider {
     /// Without a `/` at its end.
     pub issuer: Arc<str>,
@@ -32,6 +32,13 @@ pub struct OidcProvider {
     pub groups_claim: Arc<str>,
     /// The CAs of the provider's certificate, as PEM. Empty: those of the member's machine.
     pub ca: Arc<str>,
+}
+
+/// Leaves out the client secret, so that no log has it.
+impl fmt::Debug for OidcProvider {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OidcProvider").field("issuer", &self.issuer).finish_non_exhaustive()
+    }
 }
 
 /// Gives a role to everybody whose `claim` has this value.

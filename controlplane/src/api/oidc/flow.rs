@@ -9,6 +9,7 @@ use cluster::{Oidc, OidcClaim, OidcProvider, Person, WallTime};
 use proto::{Problem, v1};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
+use tracing::warn;
 
 use super::provider::Provider;
 use super::{Claims, id_token, refused};
@@ -60,9 +61,15 @@ pub async fn finish(oidc: &Oidc, answer: &v1::FinishOidcLoginRequest, now: WallT
     };
     let mut claims = id_token::verify(&tokens.id_token, &provider.keys().await?, &expected)?;
     // Many providers name groups and address only at `userinfo`.
-    let is_complete = claim_at(&claims, &oidc.provider.groups_claim).is_some() && claims.contains_key("email");
-    if !is_complete && let Some(more) = provider.userinfo(&tokens.access_token).await? {
-        claims = merged(claims, more)?;
+    let has_groups = claim_at(&claims, &oidc.provider.groups_claim).is_some();
+    if !(has_groups && claims.contains_key("email") && claims.contains_key("email_verified")) {
+        match provider.userinfo(&tokens.access_token).await {
+            Ok(Some(more)) => claims = merged(claims, more)?,
+            Ok(None) => {}
+            // Others put the groups into the ID token, and refuse this call.
+            Err(problem) if has_groups => warn!("a login goes on without `userinfo`: {problem}"),
+            Err(problem) => return Err(problem),
+        }
     }
     Ok(person(&claims, oidc, now))
 }
@@ -93,16 +100,17 @@ fn person(claims: &Claims, oidc: &Oidc, now: WallTime) -> Person {
     let email = text("email").filter(|_| is_verified);
     let subject = text("sub").unwrap_or_default();
     let name = email.or(text("preferred_username")).or(text("email")).or(text("name")).unwrap_or(subject);
-    let groups = match claim_at(claims, &oidc.provider.groups_claim) {
-        Some(Value::Array(groups)) => &groups[..],
-        one => one.map(std::slice::from_ref).unwrap_or_default(),
+    let is_in = |group: &str| match claim_at(claims, &oidc.provider.groups_claim) {
+        Some(Value::Array(groups)) => groups.iter().any(|known| known == group),
+        Some(Value::Object(groups)) => groups.contains_key(group),
+        only => only.is_some_and(|only| only == group),
     };
     let mapped = oidc.mappings.iter().filter(|mapping| mapping.claim == OidcClaim::Group).map(|mapping| &mapping.value);
     Person {
         subject: subject.into(),
         name: name.chars().filter(|letter| !letter.is_control()).take(NAME_CHARS).collect::<String>().into(),
         email: email.unwrap_or_default().into(),
-        groups: mapped.filter(|name| groups.iter().any(|group| group.as_str() == Some(name))).map(Arc::clone).collect(),
+        groups: mapped.filter(|group| is_in(group)).map(Arc::clone).collect(),
         logged_in: now,
     }
 }
@@ -113,4 +121,52 @@ fn claim_at<'c>(claims: &'c Claims, name: &str) -> Option<&'c Value> {
         let (outer, inner) = name.split_once('.')?;
         claim_at(claims.get(outer)?.as_object()?, inner)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster::{AccountRole, OidcMapping};
+    use serde_json::json;
+
+    use super::*;
+
+    fn claims(json: Value) -> Claims {
+        serde_json::from_value(json).expect("an object")
+    }
+
+    fn read(groups_claim: &str, claims: &Claims) -> Person {
+        let given = v1::OidcProvider { groups_claim: groups_claim.into(), ..Default::default() };
+        let request = v1::SetOidcRequest { provider: Some(given), ..Default::default() };
+        let provider = proto::convert::request::oidc_provider(&request).expect("a provider");
+        let mapping = OidcMapping { claim: OidcClaim::Group, value: "ops".into(), role: AccountRole::Admin };
+        person(claims, &Oidc { provider, mappings: [mapping].into() }, WallTime(0))
+    }
+
+    #[test]
+    fn groups_are_found_in_the_shapes_that_providers_send() {
+        for (name, sent, is_member) in [
+            ("groups", json!({"groups": ["staff", "ops"]}), true),
+            ("groups", json!({"groups": "ops"}), true),
+            ("urn:roles", json!({"urn:roles": {"ops": {"1": "example.org"}}}), true),
+            ("realm_access.roles", json!({"realm_access": {"roles": ["ops"]}}), true),
+            ("https://example.org/groups", json!({"https://example.org/groups": ["ops"]}), true),
+            ("groups", json!({"groups": ["Ops", "devops"], "roles": ["ops"]}), false),
+            ("groups", json!({"groups": null}), false),
+        ] {
+            assert_eq!(read(name, &claims(sent.clone())).groups.len(), usize::from(is_member), "{sent}");
+        }
+    }
+
+    #[test]
+    fn an_address_counts_only_if_a_source_that_names_it_has_verified_it() {
+        for (signed, userinfo, email) in [
+            (json!({"email": "a@x"}), json!({"email": "a@x", "email_verified": "true"}), "a@x"),
+            (json!({}), json!({"email": "a@x", "email_verified": true}), "a@x"),
+            (json!({"email": "a@x"}), json!({"email": "b@x", "email_verified": true}), ""),
+            (json!({"email_verified": true}), json!({"email": "b@x"}), ""),
+        ] {
+            let all = merged(claims(signed), claims(userinfo)).expect("the same person");
+            assert_eq!(&*read("groups", &all).email, email, "{all:?}");
+        }
+    }
 }

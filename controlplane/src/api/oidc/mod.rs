@@ -51,7 +51,8 @@ impl OidcService for OidcApi {
     }
 }
 
-/// Errs if no login could work with these settings, so that a slip replaces none that do.
+/// Checks the addresses, and that the provider answers, so that a slip in them replaces no good settings. Only a login
+/// tries the client's id and secret.
 async fn try_out(settings: &OidcProvider) -> Result<(), Problem> {
     let is_bare = |url: &Url| url.scheme() == "https" && url.query().is_none() && url.fragment().is_none();
     let read = |text: &str| Url::parse(text).ok().filter(|url| is_bare(url) && url.username().is_empty());

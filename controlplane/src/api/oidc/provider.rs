@@ -1,5 +1,6 @@
 //! Calls an OIDC provider, only with https. Nothing is cached, so its new keys and addresses count at once.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::OidcProvider;
@@ -61,7 +62,10 @@ struct Refusal {
 impl<'s> Provider<'s> {
     /// Reads the provider's configuration.
     pub async fn discover(settings: &'s OidcProvider) -> Result<Provider<'s>, Problem> {
-        let (client, deadline) = (client(settings)?, Instant::now() + ANSWERS_WITHIN);
+        let (ca, deadline) = (Arc::clone(&settings.ca), Instant::now() + ANSWERS_WITHIN);
+        // A new client reads the CAs of this machine from its disk.
+        let client =
+            tokio::task::spawn_blocking(move || client(&ca)).await.map_err(|error| failed(chain(&error)))??;
         let url = format!("{}{OIDC_DISCOVERY}", settings.issuer);
         let metadata: Metadata = read(client.get(&url), &url, deadline).await?;
         if metadata.issuer.trim_end_matches('/') != &*settings.issuer {
@@ -93,7 +97,6 @@ impl<'s> Provider<'s> {
             ("code", code),
             ("code_verifier", verifier),
             ("redirect_uri", redirect_url),
-            ("client_id", client_id),
         ];
         let url = &self.metadata.token_endpoint;
         let mut request = self.client.post(url).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
@@ -102,9 +105,10 @@ impl<'s> Provider<'s> {
         // RFC 6749, 2.3.1 encodes both parts.
         let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
         match (client_secret.is_empty(), takes_basic) {
-            (true, _) => {}
+            (true, _) => form.push(("client_id", client_id)),
+            // Some providers refuse a client id in both places.
             (false, true) => request = request.basic_auth(encoded(client_id), Some(encoded(client_secret))),
-            (false, false) => form.push(("client_secret", client_secret)),
+            (false, false) => form.extend([("client_id", &**client_id), ("client_secret", client_secret)]),
         }
         let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(form).finish();
         read(request.body(body), url, self.deadline).await
@@ -124,14 +128,14 @@ impl<'s> Provider<'s> {
     }
 }
 
-fn client(settings: &OidcProvider) -> Result<Client, Problem> {
+fn client(ca: &str) -> Result<Client, Problem> {
     // It fails only if one is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut client = Client::builder().user_agent(concat!("quorate/", env!("CARGO_PKG_VERSION")));
     // A redirect could carry the code and the client secret to another server.
     client = client.https_only(true).redirect(redirect::Policy::none());
-    if !settings.ca.is_empty() {
-        let certificates = Certificate::from_pem_bundle(settings.ca.as_bytes()).ok().filter(|all| !all.is_empty());
+    if !ca.is_empty() {
+        let certificates = Certificate::from_pem_bundle(ca.as_bytes()).ok().filter(|all| !all.is_empty());
         client = client
             .tls_certs_only(certificates.ok_or_else(|| Problem::invalid("provider.ca", "has no certificate in PEM"))?);
     }

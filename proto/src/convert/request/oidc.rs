@@ -34,7 +34,7 @@ pub(super) fn set(said: &v1::SetOidcRequest, state: &State) -> Result<Command> {
     let mut provider = oidc_provider(said)?;
     if let Some(old) = state.oidc().map(|oidc| &oidc.provider)
         && provider.client_secret.is_empty()
-        && (&old.issuer, &old.client_id) == (&provider.issuer, &provider.client_id)
+        && old.issuer == provider.issuer
     {
         provider.client_secret = old.client_secret.clone();
     }
