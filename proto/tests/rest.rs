@@ -34,7 +34,7 @@ impl TemplateService for Mirror {
         if template.name == "taken" {
             return Err(Problem::new(Code::AlreadyExists, "name-taken", "taken is taken").at("template.name").into());
         }
-        Ok(Reply::new(v1::Change { revision: template.name.len() as u64, changed: None }))
+        Ok(Reply::new(v1::Change { revision: template.name.len() as u64, ..Default::default() }))
     }
 
     type ImportStream = tokio_stream::Empty<Result<v1::ImportTemplateReply, Status>>;

@@ -30,7 +30,7 @@ pub async fn reboot(active: Arc<ActiveMember>, asked: v1::RebootRequest) -> Resu
     crate::rpc::audit::record(&active, None, &format!("reboot of {name}")).await?;
     let mut awaited = tasks::ask_one(&active, node, agent_task::What::Reboot(wire::Nothing {})).await?;
     match awaited.next().await {
-        Some(Report::Rebooting(_)) => Ok(v1::Change { revision: state.revision().0, changed: None }),
+        Some(Report::Rebooting(_)) => Ok(v1::Change { revision: state.revision().0, ..Default::default() }),
         Some(Report::Failed(failed)) => {
             Err(Problem::new(Code::FailedPrecondition, failed.reason, format!("{name}: {}", failed.text)).into())
         }

@@ -80,7 +80,7 @@ impl AccessService for AccessApi {
             let secret = secret_hash(&asked.secret_hash).map_err(Problem::from)?;
             let token = AccountToken { secret, label: asked.label.into(), created: clock::cluster_time(&state), ..old };
             let command = Command::AddToken { account, token, replaces: Some(old.secret) };
-            Ok(v1::Change { revision: propose(&active, id, command).await?, changed: None })
+            Ok(v1::Change { revision: propose(&active, id, command).await?, ..Default::default() })
         };
         identity
             .said(self.0.on_leader(context, methods::access::REPLACE_TOKEN, Repeat::Harmless, asked, replaced).await)

@@ -175,7 +175,7 @@ async fn close(active: Arc<ActiveMember>, asked: v1::LogOutRequest) -> Result<v1
         Some((account, token)) => {
             propose(&active, Command::RemoveToken { account: account.name.clone(), secret: token.secret }).await
         }
-        None => Ok(v1::Change { revision: state.revision().0, changed: None }),
+        None => Ok(v1::Change { revision: state.revision().0, ..Default::default() }),
     }
 }
 
@@ -188,7 +188,7 @@ fn own_token<'s>(state: &'s State, id: &str) -> Option<(&'s Arc<Account>, &'s Ac
 async fn propose(active: &ActiveMember, command: Command) -> Result<v1::Change, Failure> {
     let applied = active.handle.propose(None, command).await?;
     applied.outcome.map_err(|refusal| error::refused(&refusal, said_as, &active.handle.view()))?;
-    Ok(v1::Change { revision: applied.revision.0, changed: None })
+    Ok(v1::Change { revision: applied.revision.0, ..Default::default() })
 }
 
 fn with_cookie(change: v1::Change, value: &str, lasts: Duration) -> Response<v1::Change> {

@@ -44,5 +44,5 @@ use crate::runtime::View;
 
 /// Answer to a call that changes one object.
 fn change(_: &View, _: Done, applied: &Applied) -> v1::Change {
-    v1::Change { revision: applied.revision.0, changed: applied.changed }
+    v1::Change { revision: applied.revision.0, changed: applied.changed, ..Default::default() }
 }

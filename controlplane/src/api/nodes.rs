@@ -126,7 +126,7 @@ impl NodeService for Nodes {
                     tasks::meet(&active, [&**node]).await?;
                     crate::rpc::audit::record(&active, None, &format!("leave of {}", node.name)).await?;
                     ask_to_leave(&active, node.id, node.name.as_str())?;
-                    Ok(v1::Change { revision: state.revision().0, changed: None })
+                    Ok(v1::Change { revision: state.revision().0, ..Default::default() })
                 },
             )
             .await
@@ -152,7 +152,7 @@ impl NodeService for Nodes {
                 let later = active.handle.read().await?;
                 let is_fenced = later.node(node.id).is_some_and(|node| matches!(node.health, Health::Fenced { .. }));
                 if is_fenced && later.awaited(node.id).next().is_none() {
-                    return Ok(v1::Change { revision: later.revision().0, changed: None });
+                    return Ok(v1::Change { revision: later.revision().0, ..Default::default() });
                 }
                 begin = confirm_down_begins(&asked, &later).map_err(Problem::from)?;
             }

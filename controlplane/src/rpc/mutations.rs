@@ -128,6 +128,9 @@ pub fn ensure_masks(handle: &Handle) -> Result<(), Problem> {
 
 /// Returns the field of an answer that lists the operations.
 fn operations_of(reply: &mut dyn Any) -> Option<&mut Vec<String>> {
+    if reply.is::<v1::Change>() {
+        return reply.downcast_mut::<v1::Change>().map(|it| &mut it.operations);
+    }
     reply.downcast_mut::<v1::CreateContainerReply>().map(|it| &mut it.operations)
 }
 

@@ -559,7 +559,7 @@ mod tests {
             mock::member(move |_, request| {
                 let request = v1::CordonRequest::decode(request).expect("a cordon");
                 told.lock().expect("no panic").push(request.request_id);
-                (vec![v1::Change { revision: 5, changed: None }.encode_to_vec()], status())
+                (vec![v1::Change { revision: 5, ..Default::default() }.encode_to_vec()], status())
             })
         };
         let lost = answering(|| Err(Problem::new(Code::Unavailable, "lost", "leadership moved").into())).await;

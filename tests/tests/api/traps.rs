@@ -108,8 +108,15 @@ fn long_work_names_its_operations_also_when_it_is_repeated() {
         assert_eq!(member.call("POST", path, &body).good()["operations"], json!([id]), "{path}");
         ended["kind"].clone()
     };
+    assert_eq!(member.order("POST", "/v1/containers/web:annotate", json!({}))["operations"], json!([]));
+    assert_eq!(carry_out("/v1/containers/web:move", json!({})), "move");
+    let node = cluster.until_runs("web")["assignment"]["node"].take();
+    assert_eq!(carry_out(&format!("/v1/nodes/{}:drain", node.as_str().expect("a node")), json!({})), "drain");
+    cluster.until_runs("web");
+    assert_eq!(carry_out("/v1/containers/web:takeSnapshot", json!({ "name": "live", "live": true })), "run");
     member.order("POST", "/v1/containers/web:stop", json!({}));
     until_so("it stops", || cluster.container("web")["state"] == "CONTAINER_STATE_STOPPED");
+    assert_eq!(carry_out("/v1/containers/web:takeSnapshot", json!({ "name": "cold" })), "job");
     assert_eq!(carry_out("/v1/containers/web:clone", json!({ "name": "copy" })), "job");
 }
 

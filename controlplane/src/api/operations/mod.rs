@@ -126,7 +126,7 @@ async fn get(active: Arc<ActiveMember>, request: v1::GetOperationRequest) -> Res
 async fn cancel(active: Arc<ActiveMember>, id: RequestId, name: String) -> Result<v1::Change, Failure> {
     let state = read(&active).await?;
     let change = |applied: cluster::Applied| match applied.outcome {
-        Ok(_) => Ok(v1::Change { revision: applied.revision.0, changed: applied.changed }),
+        Ok(_) => Ok(v1::Change { revision: applied.revision.0, changed: applied.changed, ..Default::default() }),
         Err(refusal) => Err(error::rejected(&refusal, Some(&state)).into()),
     };
     if let Some(before) = recall(&state, id) {
@@ -146,7 +146,7 @@ async fn cancel(active: Arc<ActiveMember>, id: RequestId, name: String) -> Resul
             audit::record(&active, None, &format!("cancellation of the {} on {}", operation.work, operation.node))
                 .await?;
             active.sessions.cancel(node, number);
-            Ok(v1::Change { revision: state.revision().0, changed: Some(true) })
+            Ok(v1::Change { revision: state.revision().0, changed: Some(true), ..Default::default() })
         }
         _ => {
             let why = if is_over(&operation) { "has ended already" } else { "cannot be cancelled at this stage" };

@@ -267,7 +267,7 @@ async fn set(session: &Session, Set { container, before, after, mut exclude, pau
     spec.backup = Some(v1::BackupSpec { off: (old.off || off) && !on, before, after, exclude, pause_max_ms });
     let request = v1::ApplyContainerRequest { spec: Some(spec), ..Default::default() };
     let reply = session.client.ask(request).await.with_context(|| format!("change the backups of {container}"))?;
-    let change = v1::Change { revision: reply.revision, changed: None };
+    let change = v1::Change { revision: reply.revision, ..Default::default() };
     session.print_change(&change, &format!("{container} has its new backup settings"));
     Ok(())
 }

@@ -128,7 +128,7 @@ pub async fn run(session: &Session, asked: Set) -> Result<()> {
         ..Default::default()
     };
     let reply = session.client.ask(request).await.with_context(|| format!("change {container}"))?;
-    let mut change = v1::Change { revision: reply.revision, changed: reply.changed };
+    let mut change = v1::Change { revision: reply.revision, changed: reply.changed, ..Default::default() };
     if let Some(limits) = limits {
         let limited = session.order(limits, &format!("the rest is changed, but {doing}")).await?;
         change = v1::Change { changed: limited.changed.max(change.changed), ..limited };
