@@ -7,6 +7,7 @@ use super::*;
 fn methods() -> (BTreeSet<String>, BTreeSet<String>) {
     let files = [
         include_str!("../../../proto/quorate/v1/access.proto"),
+        include_str!("../../../proto/quorate/v1/oidc.proto"),
         include_str!("../../../proto/quorate/v1/cluster.proto"),
         include_str!("../../../proto/quorate/v1/nodes.proto"),
         include_str!("../../../proto/quorate/v1/containers.proto"),

@@ -42,10 +42,10 @@ pub const ROWS: &[Row] = &[
     row("oidc show", Message("GetOidcReply")),
     row(
         "oidc set --issuer https://127.0.0.1:1 --client-id c --redirect-url https://127.0.0.1:2/",
-        Refused("wrong-state"),
+        Rejected(5, "wrong-state"),
     ),
-    row("oidc map --group staff --role viewer", Refused("wrong-state")),
-    row("oidc unmap --group staff", Refused("wrong-state")),
+    row("oidc map --group staff --role viewer", Rejected(5, "wrong-state")),
+    row("oidc unmap --group staff", Rejected(5, "wrong-state")),
     row("oidc off", CHANGE),
     row("cluster join-tokens", Message("ListJoinTokensReply")),
     row("cluster ca", Message("AuthoritiesReply")),
