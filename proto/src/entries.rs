@@ -9,7 +9,8 @@ use crate::rest::POOL;
 
 /// Maximum number of objects in one list. The longest valid list is a batch of 1,000.
 pub(crate) const OBJECTS_MAX: usize = 1_024;
-/// Maximum number of entries of all lists and maps of a request: one for every ten bytes of the largest.
+/// Maximum number of objects in all lists of a request, and entries of its maps: one for every ten bytes of the largest.
+/// Texts and numbers in lists take little memory, and do not count.
 pub(crate) const ENTRIES_MAX: usize = 100_000;
 
 /// A limit that a request exceeds.
@@ -17,13 +18,18 @@ pub(crate) const ENTRIES_MAX: usize = 100_000;
 pub(crate) enum Excess {
     Objects,
     Entries,
+    /// A length that does not fit. The decoder would read on behind it, and fail only afterwards.
+    Damage,
 }
 
 impl Excess {
     pub fn at(self, path: &str) -> Problem {
         let text = match self {
             Excess::Objects => format!("has more than {OBJECTS_MAX} items"),
-            Excess::Entries => format!("the lists and maps of the request have more than {ENTRIES_MAX} entries"),
+            Excess::Entries => {
+                format!("the lists and maps of the request have more than {ENTRIES_MAX} objects and entries")
+            }
+            Excess::Damage => return Problem::invalid(crate::excerpt(path.to_owned()), "is not valid protobuf"),
         };
         Problem::invalid(crate::excerpt(path.to_owned()), text).hint("send less at a time")
     }
@@ -43,20 +49,21 @@ fn check(rust_type: &str, encoded: &[u8]) -> Result<(), Problem> {
     }
 }
 
-/// Stops at damage, as the decoder does. `lists` has the lengths so far: a message may come in pieces, which are joined.
+/// `lists` has the lengths so far: a message may come in pieces, which are joined.
 fn count(
     message: &MessageDescriptor,
     mut rest: &[u8],
     lists: &mut Vec<(FieldDescriptor, usize)>,
     entries: &mut usize,
 ) -> Result<(), (Excess, String)> {
-    while let Some((number, content)) = next_field(&mut rest) {
+    while !rest.is_empty() {
+        let (number, content) = next_field(&mut rest).ok_or_else(|| (Excess::Damage, message.name().to_owned()))?;
         let Some(field) = message.get_field(number) else { continue };
+        let Kind::Message(inner) = field.kind() else { continue };
         *entries += usize::from(field.is_list() || field.is_map());
         if *entries > ENTRIES_MAX {
             return Err((Excess::Entries, field.name().to_owned()));
         }
-        let Kind::Message(inner) = field.kind() else { continue };
         if field.is_list() {
             let place = lengthen(lists, &field);
             if place >= OBJECTS_MAX {
@@ -89,8 +96,7 @@ fn next_field<'b>(rest: &mut &'b [u8]) -> Option<(u32, &'b [u8])> {
         return skip_field(kind, number, rest, DecodeContext::default()).ok().map(|()| (number, &[][..]));
     }
     let length = usize::try_from(decode_varint(rest).ok()?).ok()?;
-    // The decoder reads the items of a message that is cut off, before it fails.
-    let (content, behind) = rest.split_at(length.min(rest.len()));
+    let (content, behind) = rest.split_at_checked(length)?;
     *rest = behind;
     Some((number, content))
 }
@@ -115,12 +121,25 @@ mod tests {
     }
 
     #[test]
+    fn a_length_that_ends_too_early_hides_no_list() {
+        let spec = v1::ContainerSpec { networks: vec![Default::default(); 2_000], ..Default::default() };
+        let manifest = v1::Manifest { containers: vec![spec], ..Default::default() }.encode_to_vec();
+        for length in [2, 4] {
+            let plan = [&[0x0a, length][..], &manifest].concat();
+            let problem = check_entries::<v1::PlanManifestRequest>(&plan).expect_err("it is damaged");
+            assert_eq!(&*problem.message, "is not valid protobuf");
+        }
+    }
+
+    #[test]
     fn short_lists_count_together_and_answers_have_no_limit() {
-        let spec = Some(v1::ContainerSpec { command: vec![String::new(); 1_000], ..Default::default() });
-        let batch = v1::BatchCreateContainersRequest {
-            items: vec![v1::CreateContainerRequest { spec, ..Default::default() }; 100],
+        let batch = |spec, items| v1::BatchCreateContainersRequest {
+            items: vec![v1::CreateContainerRequest { spec: Some(spec), ..Default::default() }; items],
         };
-        assert_eq!(refused_field(&batch, 1).as_deref(), Some("items[99].spec.command"));
+        let spec = v1::ContainerSpec { networks: vec![Default::default(); 1_000], ..Default::default() };
+        assert_eq!(refused_field(&batch(spec, 100), 1).as_deref(), Some("items[99].spec.networks"));
+        let spec = v1::ContainerSpec { possible_owners: vec!["node-12".into(); 100], ..Default::default() };
+        assert_eq!(refused_field(&batch(spec, 1_000), 1), None, "release 0.5.0 took this");
         let answer = v1::ListContainersReply { containers: vec![Default::default(); 2_000], ..Default::default() };
         assert_eq!(refused_field(&answer, 1), None);
     }

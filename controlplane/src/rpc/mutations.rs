@@ -20,8 +20,9 @@ use crate::events::operations::begun_at;
 use crate::member::ActiveMember;
 use crate::runtime::{Handle, View};
 
-/// Changes with a partial field mask are made one at a time, because each copies fields from the result of the last.
-static MASKED: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+/// A change with a partial field mask is made alone. It copies the other fields from the state, and so would undo a
+/// change that is under way.
+static CHANGES: tokio::sync::RwLock<()> = tokio::sync::RwLock::const_new(());
 
 /// The leader's check of a request, before it proposes the command.
 type Weighing<'a> = Pin<Box<dyn Future<Output = Result<(), Problem>> + Send + 'a>>;
@@ -93,10 +94,13 @@ impl Gateway {
                 if !is_done && let Some(weighing) = asked.weigh(Arc::clone(&active)) {
                     weighing.await?;
                 }
-                let mut _turn = None;
+                let (_alone, _with_others);
                 if has_partial_mask {
-                    _turn = Some(MASKED.lock().await);
-                    active.handle.read().await?;
+                    _alone = CHANGES.write().await;
+                    // This entry waits for changes whose callers have given up, which a read would not.
+                    active.handle.propose(None, Command::Settle).await?;
+                } else {
+                    _with_others = CHANGES.read().await;
                 }
                 let applied = propose(&active.handle, id, &|state| asked.command(state)).await?;
                 let view = active.handle.view();

@@ -7,6 +7,9 @@ use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Re
 use super::{ConvertError, Result};
 use crate::rest::message;
 
+/// Maximum number of paths in a mask, well above the number of fields of a manifest.
+const PATHS_MAX: usize = 1_024;
+
 /// Returns the mask that names each field of a message, such as `quorate.v1.Disk`, and no field of a later version.
 pub fn known_fields(name: &str) -> Vec<String> {
     fn collect(message: &MessageDescriptor, prefix: &str, paths: &mut Vec<String>) {
@@ -36,6 +39,9 @@ pub fn is_partial(name: &str, mask: &[String]) -> bool {
 
 /// Refuses the first path that is not a field of the message `name`.
 pub fn check(name: &str, mask: &[String]) -> Result<()> {
+    if mask.len() > PATHS_MAX {
+        return Err(ConvertError::invalid("update_mask", format!("has more than {PATHS_MAX} paths")));
+    }
     let root = message(name);
     for (place, path) in mask.iter().enumerate() {
         let step = |message: Option<MessageDescriptor>, part: &str| {
@@ -100,17 +106,30 @@ fn merge(sent: &DynamicMessage, stored: &DynamicMessage, paths: &[&str]) -> Dyna
     merged
 }
 
-/// Merges each item with a stored one that has the same first field, if possible with one that it does not change.
+/// Merges each item with a stored namesake. Items that change nothing find theirs first.
 fn merge_items(sent: &[Value], stored: &[Value], paths: &[&str]) -> Vec<Value> {
     let mut unused: Vec<&DynamicMessage> = stored.iter().filter_map(Value::as_message).collect();
-    let item = |sent: &DynamicMessage| {
-        let is_namesake = |stored: &DynamicMessage| stored.get_field_by_number(1) == sent.get_field_by_number(1);
-        let is_same =
-            |stored: &DynamicMessage| merge_object(sent, stored, paths).encode_to_vec() == stored.encode_to_vec();
-        let place = unused.iter().position(|it| is_same(it)).or_else(|| unused.iter().position(|it| is_namesake(it)));
-        Value::Message(place.map_or_else(|| sent.clone(), |place| merge_object(sent, unused.remove(place), paths)))
+    let mut take = |sent: &DynamicMessage, may_change: bool| {
+        let namesakes = unused.iter().enumerate().filter(|(_, stored)| is_namesake(sent, stored));
+        let mut merged = namesakes.map(|(place, stored)| (place, merge_object(sent, stored, paths)));
+        let (place, item) =
+            merged.find(|(place, it)| may_change || it.encode_to_vec() == unused[*place].encode_to_vec())?;
+        unused.remove(place);
+        Some(item)
     };
-    sent.iter().filter_map(Value::as_message).map(item).collect()
+    let unchanged: Vec<_> = sent.iter().filter_map(Value::as_message).map(|item| (item, take(item, false))).collect();
+    let items =
+        unchanged.into_iter().map(|(sent, same)| same.or_else(|| take(sent, true)).unwrap_or_else(|| sent.clone()));
+    items.map(Value::Message).collect()
+}
+
+/// Whether two items have the same first field, and `stored` has the protocol and the alternative that `sent` names.
+fn is_namesake(sent: &DynamicMessage, stored: &DynamicMessage) -> bool {
+    stored.get_field_by_number(1) == sent.get_field_by_number(1)
+        && sent.fields().all(|(field, value)| match field.containing_oneof() {
+            Some(oneof) if !oneof.is_synthetic() => stored.has_field(&field),
+            _ => field.name() != "protocol" || *stored.get_field(&field) == *value,
+        })
 }
 
 /// How much of a field a mask names.
@@ -194,8 +213,34 @@ mod tests {
         let probes = |probes| json!({"health": {"probes": probes}});
         let (tcp, boot) = (json!({"tcp": {"port": 1}, "timeoutMs": 5}), json!({"boot": {}, "timeoutMs": 6}));
         check_merge(&known, [probes(json!([tcp, boot])), probes(json!([{}])), probes(json!([boot]))]);
-        let changed = probes(json!([{"ping": {}, "timeoutMs": 5}]));
-        check_merge(&known, [probes(json!([tcp])), probes(json!([{"ping": {}}])), changed]);
+        let changed = probes(json!([{"tcp": {"port": 2}, "timeoutMs": 5}]));
+        check_merge(&known, [probes(json!([tcp])), probes(json!([{"tcp": {"port": 2}}])), changed]);
+    }
+
+    #[test]
+    fn an_item_is_not_taken_for_another_of_its_list() {
+        let probes = |probes| json!({"health": {"probes": probes}});
+        let (tcp, ping) = (json!({"tcp": {"port": 1}, "timeoutMs": 5}), json!({"ping": {}, "timeoutMs": 5}));
+        let [stored, sent] = [json!([tcp, {"ping": {}}]), json!([ping])].map(probes);
+        check_merge(&mask("health.probes.timeout_ms"), [stored, sent.clone(), sent]);
+
+        let [stored, sent] = [json!([tcp]), json!([{"tcp": {"port": 2}}, {"tcp": {"port": 1}}])].map(probes);
+        check_merge(&mask("health.probes.tcp"), [stored, sent, probes(json!([{"tcp": {"port": 2}}, tcp]))]);
+
+        let port = |inner: u32, protocol: &str| json!({"nodePort": 53, "containerPort": inner, "protocol": protocol});
+        let stored = json!({"ports": [port(53, "PORT_PROTOCOL_TCP"), port(53, "PORT_PROTOCOL_UDP")]});
+        let sent = json!({"ports": [port(5353, "PORT_PROTOCOL_UDP")]});
+        check_merge(&mask("ports.container_port"), [stored, sent.clone(), sent]);
+    }
+
+    #[test]
+    fn an_endless_mask_is_refused_and_no_mask_makes_a_repetition_a_new_request() {
+        use crate::convert::request::Identified as _;
+
+        let paths = vec!["priority".to_owned(); PATHS_MAX + 1];
+        assert_eq!(check(SPEC, &paths).expect_err("too long").field, "update_mask");
+        let fingerprint = |update_mask| v1::ApplyGroupRequest { update_mask, ..Default::default() }.fingerprint();
+        assert_eq!(fingerprint(mask("failover")), fingerprint(Vec::new()));
     }
 
     #[test]

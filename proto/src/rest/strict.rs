@@ -165,8 +165,10 @@ impl<'de> Visitor<'de> for Strict<'_> {
             let item = Strict { shape: self.shape.clone(), reading: self.reading };
             match items.next_element_seed(item) {
                 Ok(Some(item)) => {
-                    objects += usize::from(item.is_object());
-                    self.count(objects)?;
+                    if item.is_object() || item.is_array() {
+                        objects += 1;
+                        self.count(objects)?;
+                    }
                     all.push(item);
                 }
                 Ok(None) => return Ok(all.into()),

@@ -57,6 +57,23 @@ fn mask_changes_only_its_fields_also_through_a_follower_and_from_many_callers() 
     }
 }
 
+/// A group has no revision that could guard it.
+#[test]
+fn mask_undoes_no_change_that_is_made_at_the_same_time() {
+    let cluster = furnished("mask-race", 1);
+    let member = &cluster.members[0];
+    until_so("the level is reached", || member.get("/v1/cluster").good()["featureLevel"] == proto::FEATURE_LEVEL);
+    let put = |body| member.order("PUT", "/v1/groups/shop", body);
+    put(json!({ "spec": {} }));
+    for round in 1..=30 {
+        std::thread::scope(|scope| {
+            scope.spawn(|| put(json!({ "spec": { "failover": { "max": round } } })));
+            scope.spawn(|| put(json!({ "spec": { "possibleOwners": ["node-1"] }, "updateMask": ["possibleOwners"] })));
+        });
+        assert_eq!(cluster.read("/v1/groups/shop")["group"]["spec"]["failover"]["max"], round);
+    }
+}
+
 /// Without a mask, this client is taken for release 0.1.0, which knows no groups.
 #[test]
 fn mask_counts_instead_of_the_user_agent() {
@@ -155,7 +172,7 @@ fn endless_lists_are_refused_before_they_cost_memory() {
         ("/v1/containers:batchCreate", json!({ "items": empty })),
         ("/v1/manifest:plan", json!({ "manifest": { "containers": empty } })),
         ("/v1/manifest:read", json!({ "text": format!("containers: [{}]", ["{}"; 10_001].join(",")) })),
-        ("/v1/containers/web:annotate", json!({ "remove": vec![""; 100_001] })),
+        ("/v1/containers/web:annotate", json!({ "remove": vec![[0; 0]; 100_001] })),
     ] {
         fields.push(member.call("POST", path, &body).problem().2);
     }

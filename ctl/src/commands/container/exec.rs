@@ -13,7 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tonic::Streaming;
 
-use super::exec_end;
+use super::exec_end::{self, Cause};
 use crate::args;
 use crate::client::Failure;
 use crate::errors::{CliError, Exited};
@@ -122,16 +122,23 @@ pub async fn exec(session: &Session, asked: Exec) -> Result<()> {
         std::thread::spawn(move || pass_on(&say));
     }
     // The container is read while the program runs, so that it starts no later for that.
-    let (before, code) = tokio::join!(exec_end::look(session, &container), relay(session, &container, replies));
+    let within = if exit_255 { exec_end::DECIDING_LOOK_WITHIN } else { exec_end::LOOK_WITHIN };
+    let (before, code) = tokio::join!(exec_end::look(session, &container, within), relay(session, &container, replies));
     drop(raw);
     let code = code?;
-    if (for_people || exit_255)
-        && let Some(cause) = exec_end::cause(session, &container, before, code).await
-    {
-        if exit_255 {
-            return Err(CliError::refused(format!("the program was ended because {cause}"), "").into());
+    if for_people || exit_255 {
+        match (exec_end::cause(session, &container, before, code, within).await, exit_255) {
+            (Cause::Container(cause), false) => eprintln!("note: the program was ended because {}", escaped(&cause)),
+            (Cause::Container(cause), true) => {
+                return Err(CliError::refused(format!("the program was ended because {cause}"), "").into());
+            }
+            (Cause::Unknown, true) => {
+                let text =
+                    format!("the program has ended with {code}, and it is unknown whether {container} still runs");
+                return Err(CliError::refused(text, "").into());
+            }
+            (Cause::Own, _) | (Cause::Unknown, false) => {}
         }
-        eprintln!("note: the program was ended because {}", escaped(&cause));
     }
     if !interactive && has_unread_pipe() {
         eprintln!("note: the program did not get the data on standard input; -i passes it on");

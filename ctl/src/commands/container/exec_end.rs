@@ -8,13 +8,14 @@ use tonic::{Code, Status};
 
 use super::display::{node_of, state};
 use super::get;
-use crate::client::Failure;
 use crate::session::Session;
 
 /// Exit codes of SIGHUP, SIGKILL and SIGTERM, which the programs of a container get when it ends.
 const ENDED_FROM_OUTSIDE: [i32; 3] = [129, 137, 143];
 /// Time limit of one look at the container. Nobody asked for it, so it may not hold up the command for long.
-const LOOK_WITHIN: Duration = Duration::from_secs(1);
+pub(super) const LOOK_WITHIN: Duration = Duration::from_secs(1);
+/// The same if the exit code depends on it: long enough for an election.
+pub(super) const DECIDING_LOOK_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Time for a node to report that a container ends. The program's exit code arrives earlier.
 const REPORTED_WITHIN: Duration = Duration::from_secs(1);
@@ -35,22 +36,40 @@ pub(super) fn lost(container: &str, status: &Status) -> Problem {
     ))
 }
 
-pub(super) async fn look(session: &Session, container: &str) -> Option<v1::Container> {
-    tokio::time::timeout(LOOK_WITHIN, get(session, container)).await.ok()?.ok()
+pub(super) async fn look(session: &Session, container: &str, within: Duration) -> Option<v1::Container> {
+    tokio::time::timeout(within, get(session, container)).await.ok()?.ok()
 }
 
-/// Returns what has happened to the container since `before`, if that explains the exit `code`.
-pub(super) async fn cause(session: &Session, name: &str, before: Option<v1::Container>, code: i32) -> Option<String> {
-    let before = before.filter(|before| ENDED_FROM_OUTSIDE.contains(&code) && !before.is_in_rescue)?;
+/// Why a program has ended.
+pub(super) enum Cause {
+    Own,
+    /// What has happened to its container.
+    Container(String),
+    /// A signal has ended it, and the cluster has not told in time whether its container still runs.
+    Unknown,
+}
+
+/// Compares the container with `before`, if its end could explain the exit `code`.
+pub(super) async fn cause(
+    session: &Session,
+    name: &str,
+    before: Option<v1::Container>,
+    code: i32,
+    within: Duration,
+) -> Cause {
+    if !ENDED_FROM_OUTSIDE.contains(&code) || before.as_ref().is_some_and(|before| before.is_in_rescue) {
+        return Cause::Own;
+    }
+    let Some(before) = before else { return Cause::Unknown };
     let (reference, began) = (format!("@{}", before.id), Instant::now());
     loop {
-        let read = tokio::time::timeout(LOOK_WITHIN, get(session, &reference)).await.ok()?;
-        let now = match read {
-            Ok(now) => now,
-            Err(error) => {
-                let is_gone = error.downcast_ref::<Failure>()?.problem().code == Code::NotFound;
-                return is_gone.then(|| format!("{name} was deleted"));
+        let request = v1::GetContainerRequest { container: reference.clone(), consistent: true, ..Default::default() };
+        let now = match tokio::time::timeout(within, session.client.ask(request)).await {
+            Ok(Ok(reply)) => reply.container.unwrap_or_default(),
+            Ok(Err(failure)) if failure.problem().code == Code::NotFound => {
+                return Cause::Container(format!("{name} was deleted"));
             }
+            _ => return Cause::Unknown,
         };
         let cause = change(name, &before, &now);
         let patience = match &cause {
@@ -61,7 +80,7 @@ pub(super) async fn cause(session: &Session, name: &str, before: Option<v1::Cont
             Some(_) => Duration::ZERO,
         };
         if began.elapsed() >= patience {
-            return cause;
+            return cause.map_or(Cause::Own, Cause::Container);
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }

@@ -28,6 +28,8 @@ use crate::convert::mask;
 pub(super) trait Masked: Sized {
     fn is_partial(&self) -> bool;
 
+    fn without_mask(&self) -> Self;
+
     /// Returns the request with the complete definition. A new object takes all that is sent.
     fn completed(self, state: &State) -> Result<Self>;
 }
@@ -38,6 +40,10 @@ macro_rules! masked {
         impl Masked for v1::$request {
             fn is_partial(&self) -> bool {
                 mask::is_partial(concat!("quorate.v1.", stringify!($message)), &self.update_mask)
+            }
+
+            fn without_mask(&self) -> Self {
+                v1::$request { update_mask: Vec::new(), ..self.clone() }
             }
 
             fn completed(mut self, state: &State) -> Result<Self> {

@@ -198,7 +198,7 @@ pub(super) fn millis(field: &str, millis: u64) -> Result<Span> {
 }
 
 macro_rules! identified {
-    ($($request:ident),+) => {$(
+    ($($request:ident $(: $masked:ident)?),+) => {$(
         impl Identified for v1::$request {
             fn request_id(&self) -> &str {
                 &self.request_id
@@ -209,7 +209,10 @@ macro_rules! identified {
             }
 
             fn fingerprint(&self) -> u64 {
-                cluster::model::digest::of(&(stringify!($request), prost::Message::encode_to_vec(self))) as u64
+                let said = self;
+                // An older leader drops the mask, and a repetition must be known after its upgrade.
+                $(let said = &$masked::without_mask(said);)?
+                cluster::model::digest::of(&(stringify!($request), prost::Message::encode_to_vec(said))) as u64
             }
         }
     )+};
@@ -236,7 +239,7 @@ identified!(
 /// that names its fields if they have other names than elsewhere. A request with a field mask names `Masked`.
 macro_rules! mutations {
     ($($request:ident $($object:literal)? $([$paths:expr])? $(: $masked:ident)?, $said:ident, $state:ident => $command:expr;)+) => {$(
-        identified!($request);
+        identified!($request $(: $masked)?);
 
         impl Mutation for v1::$request {
             $(const OBJECT: &'static str = $object;)?
