@@ -20,6 +20,7 @@ export async function finishLogin() {
   history.replaceState(null, '', `/${view}`);
   // Without a visit, the parameters may be those of anybody who has sent a link.
   if (!verifier) return;
+  patch(byId('main'), quiet('Logging in…'));
   if (error) failure = new Error(`the provider has refused the login: ${why || error}`);
   else await patiently(() => call('POST /v1/access:finishOidcLogin', { verifier, code, state, issuer: iss }, 20_000)).catch((problem) => (failure = problem));
 }
@@ -46,10 +47,10 @@ export async function logIn(refusal) {
       refusal.reason === 'tls-required'
         ? h('p', {}, 'This cluster accepts encrypted connections only. ', h('a', { href: `https://${location.host}/` }, 'Open it with https.'))
         : [
+          Boolean(problem) && trouble(problem),
           oidc?.issuer && wayToProvider(oidc),
           h('label', { for: 'token' }, oidc?.issuer ? 'Or the token of a local account' : 'Token of your account'),
           h('input', { id: 'token', type: 'password', placeholder: 'qt1_…', autocomplete: 'current-password', required: true }),
-          Boolean(problem) && trouble(problem),
           h(oidc?.issuer ? 'button' : 'button.primary', {}, 'Log in'),
           quiet(prose('An administrator, or root on a member, creates one with `quoratectl account token NAME`. The session lasts 12 h.')),
           // The role `metrics` sees no view.

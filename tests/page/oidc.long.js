@@ -30,6 +30,12 @@ for (const [Provider, skip] of /** @type {const} */ ([[NpmProvider, false], [Gle
       return { page, outcome: await outcome.getAttribute('title') ?? await outcome.innerText() };
     }
 
+    if (provider instanceof NpmProvider) {
+      provider.falsify = () => new Promise(() => {});
+      await assert.rejects(cluster.ctl('oidc', 'set'), /the OIDC provider cannot be used.*timed out/);
+      provider.falsify = undefined;
+    }
+
     const first = await logIn('ada');
     assert.equal(first.outcome, 'admin');
     assert.match((await logIn('eve')).outcome, /has no role in this cluster/);

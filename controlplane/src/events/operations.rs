@@ -46,10 +46,8 @@ pub async fn begun_at(events: &Events, state: &State, revision: Revision) -> Vec
     let mut ids = Vec::new();
     for line in batch.iter().flat_map(|batch| batch.lines()) {
         let Some((key, OperationState::Running)) = step(state, line) else { continue };
-        // A drain that is ordered again goes on under its id.
-        let earlier = || Some(Past::until(state, &events.all(), revision).open.get(&key)?.batch.revision);
-        let first = if key.0 == "drain" { earlier().unwrap_or(revision) } else { revision };
-        ids.push(id_of(&key, first.0));
+        let first = if key.0 == "drain" { drain_begun(state, &events.all(), &key, line) } else { Some(revision) };
+        ids.extend(first.map(|first| id_of(&key, first.0)));
     }
     ids.dedup();
     for runs in [&state.backups().history, &state.backups().runs] {
@@ -60,6 +58,16 @@ pub async fn begun_at(events: &Events, state: &State, revision: Revision) -> Vec
     // A repetition gets the same order, whichever runs have ended meanwhile.
     ids.sort_by(|one, other| (one.len(), one).cmp(&(other.len(), other)));
     ids
+}
+
+/// Returns the beginning of the drain that `order` belongs to. A drain that is ordered again goes on under its id, or is
+/// no operation if the node is empty already.
+fn drain_begun(state: &State, batches: &[Arc<Batch>], key: &Key, order: Line) -> Option<Revision> {
+    let revision = order.batch.revision;
+    let first = Past::until(state, batches, revision).open.get(key).map_or(revision, |first| first.batch.revision);
+    let has_ended =
+        || Past::of(state, batches).ended.iter().any(|it| it.key == *key && it.first.batch.revision == first);
+    (state.claim_count(order.node()?) > 0 || has_ended()).then_some(first)
 }
 
 /// Returns what the first event says of an operation. Without that event its id ends in 0.

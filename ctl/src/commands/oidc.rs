@@ -129,7 +129,10 @@ async fn set(session: &Session, given: Settings) -> Result<()> {
         ca: text(given.ca_cert)?.unwrap_or(old.ca),
     };
     let request = v1::SetOidcRequest { request_id: String::new(), provider: Some(provider) };
-    session.change(request, "set the OIDC provider", done).await
+    // The member waits for the provider.
+    let change = session.client.ask_slowly(request).await.context("set the OIDC provider")?;
+    session.print_change(&change, done);
+    Ok(())
 }
 
 fn shown(reply: &v1::GetOidcReply) -> String {

@@ -128,7 +128,9 @@ fn long_work_names_its_operations_also_when_it_is_repeated() {
     assert_eq!(member.order("POST", "/v1/containers/web:annotate", json!({}))["operations"], json!([]));
     assert_eq!(carry_out("/v1/containers/web:move", json!({})), "move");
     let node = cluster.until_runs("web")["assignment"]["node"].take();
-    assert_eq!(carry_out(&format!("/v1/nodes/{}:drain", node.as_str().expect("a node")), json!({})), "drain");
+    let drain = format!("/v1/nodes/{}:drain", node.as_str().expect("a node"));
+    assert_eq!(carry_out(&drain, json!({})), "drain");
+    assert_eq!(member.order("POST", &drain, json!({}))["operations"], json!([]), "nothing is left to wait for");
     cluster.until_runs("web");
     assert_eq!(carry_out("/v1/containers/web:takeSnapshot", json!({ "name": "live", "live": true })), "run");
     member.order("POST", "/v1/containers/web:stop", json!({}));

@@ -137,8 +137,9 @@ class Connection(ConnectionBase):
     @contextmanager
     def _start(self, script: str, stdin: IO[bytes] | int = subprocess.PIPE) -> Iterator[subprocess.Popen[bytes]]:
         """Start a shell script in the container. An exception in the block hangs up on it."""
-        container = self._option("container")
-        options = [f"--user={self._option('remote_user')}", f"--timeout={self._option('timeout')}s"]
+        container, user = self._option("container"), self._option("remote_user")
+        # Numbers work also in a container without /etc/passwd.
+        options = [f"--user={'0:0' if user == 'root' else user}", f"--timeout={self._option('timeout')}s"]
         command = ["quoratectl", "container", "exec", "--exit-255", "--interactive", *options]
         command += ["--", container, "/bin/sh", "-c", script]
         Display().vvv(f"EXEC {shlex.join(command)}", host=container)
