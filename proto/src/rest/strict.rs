@@ -22,7 +22,7 @@ pub(super) enum Unfit {
     TooMany(Excess, String),
 }
 
-/// Where a text comes from.
+/// The source of a text.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
     Request,
@@ -79,7 +79,7 @@ fn of(kind: &Kind, field: &prost_reflect::FieldDescriptor) -> Shape {
     }
 }
 
-/// What all levels of one text share.
+/// The counters that all levels of one text share.
 struct Reading {
     origin: Origin,
     entries: Cell<usize>,

@@ -1,5 +1,5 @@
-//! What a program relies on without reading the small print: a mask protects the other fields, an answer names its
-//! object and its operations, a page fits a standard client, and an endless list is refused before it is decoded.
+//! Checks the promises of the API to programs: a mask protects the other fields, an answer names its object and its
+//! operations, a page fits a standard client, and an endless list is refused before it is decoded.
 
 use tonic::codegen::tokio_stream;
 

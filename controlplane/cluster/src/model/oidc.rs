@@ -66,7 +66,7 @@ impl fmt::Display for OidcClaim {
     }
 }
 
-/// What the provider said about somebody at their last login.
+/// A person, as the provider described them at their last login.
 #[derive(Clone, Debug, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub struct Person {
     /// The provider's id of the person, which never changes.

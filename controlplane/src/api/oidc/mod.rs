@@ -17,7 +17,7 @@ use super::change;
 use crate::rpc::error::status;
 use crate::rpc::gateway::Gateway;
 
-/// What a provider says about a person.
+/// The statements of a provider about a person, by name.
 type Claims = serde_json::Map<String, serde_json::Value>;
 
 #[derive(Clone)]

@@ -43,7 +43,7 @@ pub(super) async fn look(session: &Session, container: &str, within: Duration) -
 /// Why a program has ended.
 pub(super) enum Cause {
     Own,
-    /// What has happened to its container.
+    /// The end or the move of its container, in words.
     Container(String),
     /// A signal has ended it, and the cluster has not told in time whether its container still runs.
     Unknown,
