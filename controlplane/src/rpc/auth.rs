@@ -124,7 +124,11 @@ impl Auth {
 
     /// Lets a call in, or says why not. Returns in whose name it is carried out; `None` if nobody knows.
     pub fn admit<B>(&self, request: &mut Request<B>, needs: Needs) -> Result<Option<Actor>, Problem> {
-        let admitted = self.check(request, needs).map_err(|problem| self.unless_behind(request, problem));
+        let admitted = self.check(request, needs).or_else(|problem| match self.unless_behind(request, problem) {
+            // This member is up to date, but may have caught up only since the check.
+            problem if *problem.reason == *"unknown-token" => self.check(request, needs),
+            problem => Err(problem),
+        });
         match &admitted {
             Ok(actor) => {
                 if let Ok(active) = self.gateway.active()
