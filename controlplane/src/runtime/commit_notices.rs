@@ -8,35 +8,41 @@ use cluster::{MemberId, Moment, Span};
 use replica::RaftMessage;
 
 /// Longest time that a notice waits. A client on the same network sends its next write sooner.
-const HELD_MAX: Span = Span(1_000_000);
+const HELD_MAX: Span = Span(5_000_000);
 
 #[derive(Default)]
 pub(super) struct CommitNotices {
-    /// Keyed by receiver: the time to send its notice.
-    held: BTreeMap<MemberId, (Moment, Box<RaftMessage>)>,
+    /// By receiver.
+    held: BTreeMap<MemberId, Box<RaftMessage>>,
+    /// The time to send all that are held then. It stays when they are replaced, so that no write needs a new timer.
+    due: Option<Moment>,
 }
 
 impl CommitNotices {
     /// Returns the messages to send now, in order, in the place of `message`.
     pub fn pass(&mut self, message: Box<RaftMessage>, now: Moment) -> impl Iterator<Item = Box<RaftMessage>> + use<> {
-        let (due, earlier) = match self.held.remove(&message.to) {
-            Some((due, held)) if message.repeats(&held) => (due, None),
-            other => (now + HELD_MAX, other.map(|(_, held)| held)),
-        };
+        let earlier = self.held.remove(&message.to).filter(|held| !message.repeats(held));
         if message.is_append() && message.entries.is_empty() {
-            self.held.insert(message.to, (due, message));
+            self.due.get_or_insert(now + HELD_MAX);
+            self.held.insert(message.to, message);
             return earlier.into_iter().chain(None);
         }
         earlier.into_iter().chain(Some(message))
     }
 
-    /// Returns the time at which the next notice is to be sent.
-    pub fn due(&self) -> Option<Moment> {
-        self.held.values().map(|(due, _)| *due).min()
+    /// Makes all notices due that are held at the end of this turn.
+    pub fn hurry(&mut self) {
+        self.due = Some(Moment::default());
     }
 
-    pub fn take_due(&mut self, now: Moment) -> Option<Box<RaftMessage>> {
-        self.held.extract_if(.., |_, (due, _)| *due <= now).next().map(|(_, (_, held))| held)
+    /// Returns the time at which the next notice is to be sent.
+    pub fn due(&self) -> Option<Moment> {
+        self.due
+    }
+
+    pub fn take_due(&mut self, now: Moment) -> impl Iterator<Item = Box<RaftMessage>> + use<> {
+        let is_due = self.due.take_if(|due| *due <= now).is_some();
+        if is_due { std::mem::take(&mut self.held) } else { BTreeMap::new() }.into_values()
     }
 }
 
@@ -56,8 +62,8 @@ mod tests {
         let mut notices = CommitNotices::default();
         assert_eq!(notices.pass(append(2, 7, 7, 0), START).chain(notices.pass(append(3, 7, 7, 0), START)).count(), 0);
         assert!(notices.pass(append(2, 7, 7, 1), START).eq([append(2, 7, 7, 1)]));
-        assert_eq!(notices.take_due(START), None);
-        assert_eq!(notices.take_due(START + HELD_MAX), Some(append(3, 7, 7, 0)));
+        assert_eq!(notices.take_due(START).count(), 0);
+        assert!(notices.take_due(START + HELD_MAX).eq([append(3, 7, 7, 0)]));
         assert_eq!(notices.due(), None);
     }
 
@@ -66,7 +72,16 @@ mod tests {
         let mut notices = CommitNotices::default();
         assert_eq!(notices.pass(append(2, 7, 6, 0), START).count(), 0);
         assert_eq!(notices.pass(append(2, 7, 7, 0), START + Span(10)).count(), 0);
-        assert_eq!(notices.take_due(START + HELD_MAX), Some(append(2, 7, 7, 0)));
+        assert!(notices.take_due(START + HELD_MAX).eq([append(2, 7, 7, 0)]));
+    }
+
+    #[test]
+    fn hurry_holds_for_one_turn() {
+        let mut notices = CommitNotices::default();
+        notices.hurry();
+        assert_eq!(notices.pass(append(2, 7, 7, 0), START).count(), 0);
+        assert!(notices.take_due(START).eq([append(2, 7, 7, 0)]));
+        assert_eq!(notices.pass(append(2, 8, 8, 0), START).chain(notices.take_due(START)).count(), 0);
     }
 
     #[test]

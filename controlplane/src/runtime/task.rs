@@ -2,8 +2,8 @@
 //! orders in their order. It decides nothing and does nothing that could wait for long. When it ends, this member no
 //! longer takes part in the cluster.
 //!
-//! While the replica is idle the thread sleeps through ticks, and the thread that receives a heartbeat takes that turn
-//! itself. Handing it over and back would cost two more wake-ups.
+//! While the replica is idle the thread sleeps through ticks. While it sleeps, the thread that receives a heartbeat or
+//! a step of a write takes that turn itself. Handing it over and back would cost two more wake-ups.
 #![expect(clippy::disallowed_methods, reason = "the replica gets the wall clock as an input")]
 
 use std::collections::HashMap;
@@ -14,7 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use cluster::agent::{HeartbeatReply, ToAgent};
-use cluster::{Member, MemberId, Moment, Span};
+use cluster::{Event, Member, MemberId, Moment, Span};
 use record::{RaftDisk, StoreError};
 use replica::{
     Answer, CannotStart, Config, Effect, Halt, Input, Level, Link, PeerMessage, Replica, Start, Status, Ticket,
@@ -38,6 +38,10 @@ use crate::events::{Batch, Events};
 /// Maximum number of messages taken before the replica speaks: enough for a full group of writes, few enough that no
 /// tick is late.
 const BATCH: usize = 8_192;
+/// Maximum number of entries that another thread may have to apply in a turn. It has connections or a disk to serve.
+const SHORT_TURN_ENTRIES: u64 = 64;
+/// With more streams of agents than this, no other thread applies entries: one may cause new orders for every node.
+const SHORT_TURN_LINKS: usize = 64;
 /// Age of the published `Status` at which a turn replaces it, although nothing important has changed.
 const STATUS_EVERY: Duration = Duration::from_millis(100);
 
@@ -178,31 +182,32 @@ impl Runtime {
     }
 }
 
-/// Lets other threads take a turn of an idle replica.
+/// Lets other threads take a turn of the replica while its own thread sleeps.
 #[derive(Clone, Default)]
 pub(super) struct FastPath(Arc<OnceLock<Weak<Mutex<Task>>>>);
 
 impl FastPath {
-    /// Takes the turn for a heartbeat if the replica is idle and no other message waits. Never blocks. Returns what
-    /// the replica's thread must still be sent.
+    /// Takes the turn for a heartbeat or a step of a write, if that is short and no other message waits. Never waits
+    /// for another turn. Returns what the replica's thread must still be sent.
     pub fn offer(&self, message: Message) -> Option<Message> {
-        let from_peer = match &message {
-            Message::Beats => false,
-            Message::Fact(Input::Peer { message: PeerMessage::Raft(it), .. })
-                if it.is_heartbeat() || it.is_heartbeat_answer() =>
-            {
-                true
-            }
+        let is_from_peer = match &message {
+            Message::Beats | Message::Propose { .. } | Message::Fact(Input::Persisted { .. }) => false,
+            Message::Fact(Input::Peer { message: PeerMessage::Raft(_), .. }) => true,
             _ => return Some(message),
         };
         let Some(task) = self.0.get().and_then(Weak::upgrade) else { return Some(message) };
         let Ok(mut task) = task.try_lock() else { return Some(message) };
-        let is_idle = task.idle_until.is_some_and(|until| clock::lease_clock() < until);
-        if !is_idle || task.waiting.compare_exchange(0, 1, Ordering::Relaxed, Ordering::Relaxed).is_err() {
+        let is_idle = task.idle_until.is_some();
+        // A busy replica collects the heartbeats of nodes, and answers many in one turn.
+        let is_collected = !is_idle && matches!(message, Message::Beats);
+        if is_collected || !task.is_next_turn_short() {
+            return Some(message);
+        }
+        if task.waiting.compare_exchange(0, 1, Ordering::Relaxed, Ordering::Relaxed).is_err() {
             return Some(message);
         }
         task.over = task.turn(std::iter::once(message)).err();
-        if from_peer {
+        if is_from_peer && is_idle {
             // The state is known to be fresh, and the next turn may be far.
             task.publish_status();
         }
@@ -217,6 +222,8 @@ fn run(task: &Mutex<Task>, inbox: Receiver<Message>) -> Ended {
         let Ok(mut task) = task.lock() else { return Ended::Panicked };
         let batch = first.into_iter().chain(inbox.try_iter()).take(BATCH);
         if let Some(Over(reason)) = task.over.take().or_else(|| task.turn(batch).err()) {
+            // No other thread takes a turn from now on.
+            task.over = Some(Over(Ended::Stopped));
             return reason;
         }
         task.sleeps_until = task.due();
@@ -282,6 +289,14 @@ impl Task {
         [self.beats.due(), self.notices.due()].into_iter().flatten().fold(tick, Moment::min)
     }
 
+    /// Whether the next turn is short: no tick is due, and it has few entries to apply.
+    fn is_next_turn_short(&self) -> bool {
+        let Some(state) = self.replica.state().filter(|_| self.over.is_none()) else { return false };
+        let unapplied = self.replica.tail().last().index.saturating_sub(state.revision().0);
+        let most = if self.links.len() <= SHORT_TURN_LINKS { SHORT_TURN_ENTRIES } else { 0 };
+        unapplied <= most && clock::lease_clock() < self.idle_until.unwrap_or(self.next_tick)
+    }
+
     fn turn(&mut self, messages: impl Iterator<Item = Message>) -> Result<(), Over> {
         self.catch_up();
         self.take_in(messages)?;
@@ -299,7 +314,7 @@ impl Task {
         let effects = self.replica.turn(now);
         self.publish(&effects);
         self.carry_out(effects)?;
-        while let Some(notice) = self.notices.take_due(now) {
+        for notice in self.notices.take_due(now) {
             self.send(notice.to, PeerMessage::Raft(notice));
         }
         for fact in std::mem::take(&mut self.overdue) {
@@ -442,6 +457,9 @@ impl Task {
         for effect in effects {
             match effect {
                 Effect::Applied { revision, events, at, actor } => {
+                    if events.iter().any(changes_access) {
+                        self.notices.hurry();
+                    }
                     happened.push(Batch { revision, at, actor, events: events.into(), saved: Box::default() });
                 }
                 Effect::Installed { revision } => {
@@ -525,6 +543,17 @@ impl Task {
             }
         }
     }
+}
+
+/// Whether followers need the event at once. They admit callers by their own state.
+fn changes_access(event: &Event) -> bool {
+    matches!(
+        event,
+        Event::AccountChanged { .. }
+            | Event::AccountRemoved { .. }
+            | Event::TokenAdded { .. }
+            | Event::TokenRemoved { .. }
+    )
 }
 
 /// Builds the published state. `led_since` is the value published before.
