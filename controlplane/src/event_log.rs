@@ -14,9 +14,12 @@ use tracing::{debug, info};
 
 use crate::events::Events;
 use crate::runtime::Handle;
+use crate::stderr;
 
 /// Least time between two rounds. Under load it saves a wake-up for each entry.
 const PAUSE: Duration = Duration::from_millis(50);
+/// Number of revisions whose events are logged with one write.
+const TOGETHER: usize = 256;
 
 /// Logs until the member ends. `file` keeps the last revision that was logged. Without it, `committed` takes its place.
 pub async fn run(handle: Handle, file: PathBuf, committed: Revision) {
@@ -64,8 +67,9 @@ impl EventLog {
         let through = part.through.min(state.revision());
         // Saved events were applied by another process, which has logged them.
         let batches: Vec<_> = part.batches.iter().filter(|it| it.revision <= through && it.saved.is_empty()).collect();
-        for line in batches.iter().flat_map(|batch| batch.lines()) {
-            log(&line.shown(state));
+        for batches in batches.chunks(TOGETHER) {
+            let lines = batches.iter().flat_map(|batch| batch.lines());
+            stderr::in_one_write(|| lines.for_each(|line| log(&line.shown(state))));
         }
         self.logged = self.logged.max(through);
         if let Some(file) = self.file.as_ref().filter(|_| !batches.is_empty())

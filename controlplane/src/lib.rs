@@ -14,6 +14,7 @@ pub mod encryption;
 pub mod store;
 pub mod events;
 pub mod runtime;
+mod stderr;
 mod event_log;
 mod private_file;
 pub mod identity_file;

@@ -4,6 +4,7 @@ use proto::LogFilter;
 use tracing_subscriber::EnvFilter;
 
 use crate::config::LogFormat;
+use crate::stderr::Stderr;
 
 #[derive(Debug, thiserror::Error)]
 #[error("log: {filter:?} is not a filter; use a level, or for example `info,controlplane=debug`")]
@@ -24,7 +25,9 @@ pub fn start(filter: Option<&str>, format: LogFormat) -> Result<(), BadFilter> {
         None => parsed(&std::env::var("RUST_LOG").unwrap_or_default()).or_else(|_| parsed("info"))?,
     };
     let colour = std::io::IsTerminal::is_terminal(&std::io::stderr());
-    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(colour);
+    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| Stderr).with_ansi(colour);
+    // The library would report a failed write on the same stream, and panic when that fails too.
+    let subscriber = subscriber.log_internal_errors(false);
     match format {
         LogFormat::Text => subscriber.with_target(false).init(),
         LogFormat::Json => subscriber.json().init(),

@@ -382,7 +382,8 @@ fn start_log(filter: &str, format: LogFormat) -> anyhow::Result<()> {
     let proto::LogFilter { directives, warning } = proto::LogFilter::new(filter);
     let filter = EnvFilter::try_new(directives)
         .with_context(|| format!("--log: {filter:?} is not a filter; use a level such as info, or nodeagent=debug"))?;
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr);
+    // The library would report a failed write on the same stream, and panic when that fails too.
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).log_internal_errors(false);
     match format {
         LogFormat::Text => log.with_ansi(false).with_target(false).init(),
         LogFormat::Json => log.json().init(),

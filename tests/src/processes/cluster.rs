@@ -88,7 +88,7 @@ impl Member {
     }
 
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.data_dir.with_extension("log")).unwrap_or_default()
+        super::read_log(&self.data_dir.with_extension("log"))
     }
 
     pub fn pid(&self) -> u32 {

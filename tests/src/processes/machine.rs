@@ -75,7 +75,7 @@ impl Machine {
     }
 
     pub fn log(&self) -> String {
-        fs::read_to_string(self.home.join("agent.log")).unwrap_or_default()
+        super::read_log(&self.home.join("agent.log"))
     }
 
     pub fn signal_agent(&self, signal: Signal) {

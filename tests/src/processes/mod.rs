@@ -68,3 +68,8 @@ impl Drop for Folder {
         }
     }
 }
+
+/// Returns nothing for a log that is missing, or that a test has replaced by a device.
+fn read_log(path: &std::path::Path) -> String {
+    if path.is_file() { std::fs::read_to_string(path).unwrap_or_default() } else { String::new() }
+}

@@ -88,3 +88,21 @@ fn debug_logs_no_secret_and_no_packet() {
     let logs = all_logs(&cluster);
     assert!(!logs.contains("hunter2") && !logs.contains("frame="), "{logs}");
 }
+
+#[test]
+fn member_and_agent_work_on_when_their_logs_are_full() {
+    let mut cluster = Cluster::start("logs-full", 1, "relaxed");
+    cluster.furnish();
+    cluster.members[0].kill();
+    let fill = |log: std::path::PathBuf| {
+        let _ = std::fs::remove_file(&log);
+        std::os::unix::fs::symlink("/dev/full", log).expect("a link");
+    };
+    fill(cluster.members[0].data_dir.with_extension("log"));
+    cluster.members[0].start(&[]);
+    cluster.leader();
+    let machine = cluster.join("node-1");
+    fill(machine.state_dir().with_file_name("agent.log"));
+    machine.start(&[], &[]);
+    until_so("the node is up", || cluster.node("node-1")["health"] == "NODE_HEALTH_UP");
+}

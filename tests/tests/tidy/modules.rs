@@ -22,7 +22,7 @@ const ORDER: [(&str, &str); 4] = [
     ),
     (
         "controlplane/src/",
-        "clock secret acting private_file identity_file events long_tasks agent_sessions usage_history hindrances run_progress store encryption runtime event_log member \
+        "clock secret stderr acting private_file identity_file events long_tasks agent_sessions usage_history hindrances run_progress store encryption runtime event_log member \
          ca_sync rpc agents alarms notify leader loops api http config telemetry server recovery cli",
     ),
 ];
