@@ -294,7 +294,12 @@ impl StorageDriver for Devices {
 
 /// Runs a program of `package`, and returns its output. It is killed after `limit`.
 fn run(program: &'static str, package: &'static str, arguments: &[&str], limit: Duration) -> Result<String> {
-    let mut command = Command::new(find(program, package)?);
+    run_file(&find(program, package)?, program, arguments, limit)
+}
+
+/// As [`run`], with the file of the program.
+fn run_file(file: &Path, program: &'static str, arguments: &[&str], limit: Duration) -> Result<String> {
+    let mut command = Command::new(file);
     command.args(arguments).env("LC_ALL", "C").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let ended = command.spawn().and_then(|child| command::output(child, limit)).step(format_args!("run {program}"))?;
     if ended.status.success() {

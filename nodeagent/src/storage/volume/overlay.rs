@@ -50,8 +50,11 @@ pub(super) fn mount_root(
         make_folder(folder, 0o755).map_err(DriverError::io("create directory", folder))?;
     }
     let Some(refused) = overlay(starter, layers, Some(changes))? else {
-        let mkdir = ["mkdir".into()].into_iter().chain(spare_inodes(changes).map(Into::into));
-        let _ = starter.client.run(starter.label.clone(), exec(mkdir.collect(), Path::new("/dev/null")), MOUNT_WITHIN);
+        // A program in the starter is slower, but sees the starter's mounts and has the rights of its user namespace.
+        if top.is_some() || spare_inodes(changes).try_for_each(fs::create_dir).is_err() {
+            let mkdir = ["mkdir".into()].into_iter().chain(spare_inodes(changes).map(Into::into)).collect();
+            let _ = starter.client.run(starter.label.clone(), exec(mkdir, Path::new("/dev/null")), MOUNT_WITHIN);
+        }
         return Ok(root);
     };
     // A fresh copy of the templates would hide the changes that the container has made.

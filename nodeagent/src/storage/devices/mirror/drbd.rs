@@ -15,7 +15,7 @@ use decide::mirror::{Action, Device, Disk, Link};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use rustix::io::Errno;
 
-use super::super::{find, load, run};
+use super::super::{find, load, run, run_file};
 use super::{copy_files, durability, metadata, proc_drbd};
 use crate::host::error::Step as _;
 use crate::host::files::missing_is_fine;
@@ -23,6 +23,8 @@ use crate::storage::block::loop_device;
 use crate::storage::error::{Result, StorageError};
 
 const PACKAGE: &str = "drbd-utils";
+/// The usual places of the program that `drbdsetup` executes when it has found DRBD 8.4.
+const DRBDSETUP_84: [&str; 2] = ["/usr/lib/drbd/drbdsetup-84", "/lib/drbd/drbdsetup-84"];
 /// Time after which a program of drbd-utils is killed.
 const PROGRAM_WITHIN: Duration = Duration::from_secs(120);
 /// Time in which the peer's port must answer a probe.
@@ -75,7 +77,11 @@ pub fn is_supported(version: &str) -> bool {
 
 /// Runs a program of drbd-utils, and returns its output.
 pub fn run_program(program: &'static str, arguments: &[&str]) -> Result<String> {
-    run(program, PACKAGE, arguments, PROGRAM_WITHIN)
+    // Each takeover calls it twice, and the detour costs as much as the call.
+    match DRBDSETUP_84.map(Path::new).into_iter().find(|file| program == "drbdsetup" && file.is_file()) {
+        Some(file) => run_file(file, program, arguments, PROGRAM_WITHIN),
+        None => run(program, PACKAGE, arguments, PROGRAM_WITHIN),
+    }
 }
 
 pub fn device_of(minor: u32) -> PathBuf {
