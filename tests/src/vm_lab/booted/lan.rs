@@ -57,6 +57,7 @@ pub(super) fn publish(root: &Path, folder: &Path) -> PathBuf {
 pub(super) fn package_of(release: &Release, folder: &Path) -> PathBuf {
     vm::add_programs(&folder.join("released/target/release"), &release.programs);
     let script = r#"git -C "$1" archive "$2" | tar -xC released
+        ln -s release released/target/dist # from 0.6.0 on
         env -u CARGO_TARGET_DIR released/deploy/build-packages --no-build
         mv released/target/packages/quorate_*.deb released.deb; rm -r released"#;
     shell(folder, script, &[CHECKOUT.as_ref(), release.name.as_ref()]);
