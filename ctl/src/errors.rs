@@ -23,6 +23,7 @@ Exit codes:
   5  refused: the state does not allow it, the name is taken, the input is invalid, or your account may not
   6  the cluster was reached, but the result did not come in time
   7  `apply --exit-code` has found differences
+130  Ctrl-C during a restore, which goes on in the cluster
 `status` and `alarms` have codes for monitors behind --exit-code.
 `container exec` ends with the exit code of its program: 127 if there is no such program, 126 if it
 cannot be executed. With --exit-255 every failure of `exec` itself but a wrong command line is 255.

@@ -54,7 +54,7 @@ pub struct Options {
     /// Port on which this node receives the memory of containers in live migrations [default: 7442]
     #[arg(long, env = "QUORATE_AGENT_MOVES_PORT", value_name = "PORT")]
     pub moves_port: Option<u16>,
-    /// Address for the traffic of mirrors, which is not encrypted [default: the one that reaches the members]
+    /// Address for the traffic of mirrors [default: the one that reaches the members]
     #[arg(long, env = "QUORATE_AGENT_MIRROR_ADDRESS", value_name = "IP")]
     pub mirror_address: Option<std::net::IpAddr>,
     /// CPU for containers, in thousandths of a core [default: all cores minus the reserve]
