@@ -4,7 +4,7 @@ use super::*;
 
 /// A placement rule that is missing from the table is never applied.
 fn rules_of_placement(tree: &Tree) -> Vec<String> {
-    let room = "controlplane/cluster/src/placement/rules/";
+    let room = "controlplane/cluster/src/query/placement/rules/";
     let table = tree.get(&format!("{room}mod.rs"));
     let rules = tree.rust().filter_map(|(file, _)| file.strip_prefix(room)?.strip_suffix(".rs"));
     let missing = rules.filter(|rule| *rule != "mod" && !table.contains(&format!("    {rule}::rule,")));
@@ -14,7 +14,7 @@ fn rules_of_placement(tree: &Tree) -> Vec<String> {
 #[test]
 fn every_rule_of_placement_is_asked() {
     nothing(rules_of_placement(Tree::read()));
-    let room = "controlplane/cluster/src/placement/rules/";
+    let room = "controlplane/cluster/src/query/placement/rules/";
     let (table, asked, idle) = (format!("{room}mod.rs"), format!("{room}up.rs"), format!("{room}idle.rs"));
     let tree = Tree::forged([
         (table.as_str(), "const TABLE: [Rule; 1] = [\n    up::rule,\n];"),
