@@ -62,7 +62,7 @@ jobs:
       volumes: ['/dev:/dev', '/tmp']
     env:
       GROUP: ${{ matrix.group }}
-      NEEDS_RELEASES: ${{ contains(fromJSON('["processes", "processes-long", "lab", "crowds", "nfs-releases", "machines-update"]'), matrix.group) }}
+      NEEDS_RELEASES: ${{ contains(fromJSON('["processes", "processes-long", "lab", "crowds", "nfs-releases", "mirror-power-cuts", "machines-update", "machines-upgrade"]'), matrix.group) }}
     steps:
       - uses: actions/checkout@v5
         with:

@@ -1,4 +1,4 @@
-//! `cluster update` with the manual's program, from the package of 0.4.0 to today's.
+//! Upgrades to today's package as the manual describes them: by `cluster update` from 0.4.0, and by hand from 0.5.0.
 
 use tests::processes::{number, releases};
 use tests::vm_lab::at_once;
@@ -18,6 +18,60 @@ fn update_takes_a_released_cluster_through_packages_and_reboots() {
     });
 }
 
+#[test]
+#[ignore = "tests/group machines-upgrade"]
+fn site_with_a_mirror_is_upgraded_while_its_containers_run() {
+    releases::last_up_to(16, "an upgrade from 0.5.0", |release| {
+        at_once(&[release], |release| with_machines(3, Installed::Released(release), |lab| upgrade_by_hand(lab)));
+    });
+}
+
+fn upgrade_by_hand(lab: &Booted) {
+    lab.form_cluster(Third::Witness);
+    run_writers(lab);
+    let assignments = || WRITERS.map(|name| lab.container(name)["epoch"].take());
+    let (epochs, assigned, revision) = (starts(lab), assignments(), lab.revision());
+
+    let status = lab.json("cluster status");
+    let leader = items(&status["members"]).iter().find(|member| member["id"] == status["leader"]).expect("a leader");
+    let mut machines = lab.all();
+    machines.sort_by_key(|machine| leader["name"] == *machine.name);
+    for machine in machines {
+        machine.run("apt-get update && apt-get install quorate && systemctl restart quorated");
+        assert_eq!(machine.run("dpkg-query --show quorate"), format!("quorate\t{VERSION}\n"));
+        until("the loss of a member is survived", || (lab.json("cluster quorum")["survives"] == 1).then_some(()));
+        lab.note(&format!("{} is upgraded", machine.name));
+        assert_eq!(starts(lab), epochs, "a container was restarted");
+    }
+    await_newest_level(lab);
+    lab.await_well();
+    let versions: Vec<_> =
+        items(&lab.json("node list")["nodes"]).iter().map(|node| node["agentVersion"].clone()).collect();
+    assert_eq!(versions, [env!("CARGO_PKG_VERSION"); 2]);
+    for kind in ["fencing-begun", "mirror-degraded"] {
+        assert_eq!(lab.events(kind, revision), NO_FAULTS);
+    }
+
+    lab.ctl("storage set mirrored --encrypt on");
+    lab.await_well();
+    lab.machines[0].run("ip link show quorate-mirror");
+    assert_eq!((starts(lab), assignments()), (epochs, assigned), "a container was restarted or moved");
+
+    // The guards and devices are still those of the release.
+    let lost = lab.machine_of(WRITERS[0]);
+    lost.vm.power_off();
+    until("it writes on the other node", || (lab.records.acks(WRITERS[0]).last()?.epoch > epochs[0]).then_some(()));
+    lab.power_on(&[lost]);
+    lab.await_well();
+    starts(lab);
+}
+
+fn await_newest_level(lab: &Booted) {
+    until("the cluster has today's feature level", || {
+        (number(&lab.json("cluster status")["featureLevel"]) == u64::from(cluster::level::NEWEST)).then_some(())
+    });
+}
+
 fn update_all(lab: &Booted) {
     at_once(&lab.machines, set_up_program);
     lab.form_cluster(Third::Node);
@@ -34,9 +88,7 @@ fn update_all(lab: &Booted) {
     }
     assert_eq!(starts(lab), epochs, "a container was restarted");
     assert_eq!(lab.events("fencing-begun", revision), NO_FAULTS);
-    until("the cluster has today's feature level", || {
-        (number(&lab.json("cluster status")["featureLevel"]) == u64::from(cluster::level::NEWEST)).then_some(())
-    });
+    await_newest_level(lab);
 
     assert_volumes_are_like_new_ones(lab);
 
