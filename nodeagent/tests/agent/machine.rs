@@ -8,7 +8,7 @@ pub fn guard_program() -> PathBuf {
     let program = Path::new(env!("CARGO_BIN_EXE_quorate-agent")).with_file_name("quorate-guard");
     BUILT.call_once(|| {
         if !program.exists() {
-            let mut build = Command::new(env!("CARGO"));
+            let mut build = Command::new("cargo");
             build.args(["build", "--quiet", "--package", "quorate-guard"]);
             if program.parent().is_some_and(|folder| folder.ends_with("release")) {
                 build.arg("--release");

@@ -1,6 +1,5 @@
-//! `cargo run --release -p tests --features live --bin figures -- WHAT` measures one of the figures in
-//! `docs/reference/performance.md`. It needs the programs of `cargo build --release` beside itself, and exits with 1 if it could
-//! not measure.
+//! `figures WHAT` measures figures of `docs/reference/performance.md`, and exits with 1 if it could not. It uses the programs
+//! beside itself, or those in `QUORATE_BIN_DIR`. `tests/figures` builds and runs it.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -8,8 +7,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
 use tests::figures::{
-    Figure, backups, containers, crowd, failover, heartbeats, mirror_loads, moves, outage, page, services, volumes,
-    writes,
+    Figure, backups, crowd, failover, heartbeats, mirror_loads, moves, page, readme, services, volumes, writes,
 };
 use tests::vm_lab::Storages;
 
@@ -28,6 +26,12 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum What {
+    /// Measures every figure of the README, and prints the rows of its table (needs root, and `tests/setup --long`)
+    Readme {
+        /// Samples of each figure on emulated machines; the others get more
+        #[arg(long, default_value = "3", value_parser = at_least_one)]
+        times: usize,
+    },
     /// Measures the time from a power cut to the first line that a container writes elsewhere
     Failover {
         /// Cuts of each kind: of a node alone, and of the machine with the leader
@@ -40,31 +44,21 @@ enum What {
         #[arg(long)]
         nfs: bool,
     },
-    /// Measures failovers and synced writes between virtual machines, beside DRBD, RBD or a LUN used by hand. For a
-    /// mirror also write loads and their flushes, on disks that take 5 ms for each; for a SAN also a mirror (needs root)
+    /// Measures failovers and synced writes between virtual machines, beside DRBD, RBD or a LUN used by hand (needs root)
     Volumes {
         #[arg(value_parser = ["mirror", "rbd", "san"])]
         kind: String,
-        /// Power cuts, each after a sample of writes
+        /// Power cuts with one container, each after a sample of writes, and as many with all containers
         #[arg(long, default_value = "5", value_parser = at_least_one)]
         times: usize,
-        /// Measure only the write loads of a mirror
-        #[arg(long)]
-        only_loads: bool,
         /// Containers that fail over at once in the end
         #[arg(long, default_value = "20", value_parser = at_least_one)]
         containers: usize,
     },
-    /// Compares containers with the bare runtime: created, deleted, taken over after a power cut (needs root)
-    Containers {
-        /// Containers on the node that loses its power
-        #[arg(long, default_value = "200", value_parser = at_least_one)]
-        count: usize,
-        /// Containers that are created and deleted one after another
-        #[arg(long, default_value = "20", value_parser = at_least_one)]
-        singly: usize,
-        #[arg(long, default_value = "crun", value_parser = ["crun", "runc"])]
-        runtime: String,
+    /// Measures write loads on a mirror and their flushes, on disks that take 5 ms for each (needs root)
+    MirrorLoads {
+        #[arg(long, default_value = "3", value_parser = at_least_one)]
+        times: usize,
     },
     /// Measures the pause of a live migration, beside runc and criu used by hand (needs root and criu)
     Moves {
@@ -110,6 +104,9 @@ enum What {
         window: u8,
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
         seconds: u64,
+        /// Runs, each with new members
+        #[arg(long, default_value = "5", value_parser = at_least_one)]
+        times: usize,
         /// Storage engine of the members
         #[arg(long, default_value = "sled", value_parser = ["sled", "file"])]
         store: String,
@@ -138,20 +135,6 @@ enum What {
         #[arg(long)]
         reconnect: bool,
     },
-    /// Measures the time from the silence of one of many simulated nodes until others are told to run its containers
-    Outage {
-        #[arg(long, default_value = "1000", value_parser = at_least_one)]
-        nodes: usize,
-        /// Containers for each node
-        #[arg(long, default_value = "3", value_parser = at_least_one)]
-        containers: usize,
-        /// Nodes that fall silent, one after another
-        #[arg(long, default_value = "10", value_parser = at_least_one)]
-        cuts: usize,
-        /// Encrypt the connections of the nodes
-        #[arg(long)]
-        encrypted: bool,
-    },
     /// Measures the web UI of a large cluster in Chromium; run `tests/page/run` once before
     Page {
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=5))]
@@ -173,6 +156,7 @@ fn at_least_one(text: &str) -> Result<usize, String> {
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
+    tests::processes::Programs::never_build();
     match said(&cli) {
         Ok(line) => println!("{line}"),
         Err(error) => {
@@ -207,26 +191,27 @@ fn measured(cli: &Cli, runtime: &tokio::runtime::Runtime) -> Result<Figure> {
     match &cli.what {
         What::Failover { cuts, profile, nfs: true } => failover::measure_on_nfs(*cuts, profile),
         What::Failover { cuts, profile, nfs: false } => failover::measure(&dir, *cuts, profile),
-        What::Volumes { kind, times, containers, only_loads } => match (kind.as_str(), only_loads) {
-            ("rbd", _) => volumes::measure(Storages::Rbd, *times, *containers),
-            ("san", _) => volumes::measure_san(*times, *containers),
-            (_, true) => mirror_loads::measure(*times),
-            (_, false) => volumes::measure_mirror(*times, *containers),
-        },
+        What::Readme { times } => readme::measure(&dir, *times),
+        What::Volumes { kind, times, containers } => {
+            let storages = match kind.as_str() {
+                "rbd" => Storages::Rbd,
+                "san" => Storages::San,
+                _ => Storages::Mirror,
+            };
+            volumes::measure(storages, *times, *containers)
+        }
+        What::MirrorLoads { times } => mirror_loads::measure(*times),
         What::Idle { seconds } => tests::figures::idle::measure(&dir, *seconds),
         What::Moves { sizes, times } => moves::measure(&dir, sizes, *times),
         What::Backups { files, mib, times, stopped } => backups::measure(&dir, *files, *mib, *times, *stopped),
         What::Services { cuts, profile } => services::measure(&dir, *cuts, profile),
-        What::Containers { count, singly, runtime: name } => {
-            let options = containers::Options { containers: *count, singly: *singly, runtime: name.clone() };
-            runtime.block_on(containers::measure(&dir, &options))
-        }
-        What::Writes { clients, stream, window, seconds, store } => {
+        What::Writes { clients, stream, window, seconds, times, store } => {
             let options = writes::Options {
                 clients: *clients,
                 streaming: *stream,
                 window: usize::from(*window),
                 seconds: *seconds,
+                times: *times,
                 store: store.clone(),
             };
             runtime.block_on(writes::measure(&dir, &options))
@@ -237,10 +222,6 @@ fn measured(cli: &Cli, runtime: &tokio::runtime::Runtime) -> Result<Figure> {
             let options =
                 heartbeats::Options { nodes, seconds, hear: usize::from(members), sessions, encrypted, reconnect };
             runtime.block_on(heartbeats::measure(&dir, &options))
-        }
-        &What::Outage { nodes, containers, cuts, encrypted } => {
-            ensure!(cuts < nodes, "after {cuts} cuts none of {nodes} nodes would be left; give fewer cuts");
-            runtime.block_on(outage::measure(&dir, outage::Options { nodes, containers, cuts, encrypted }))
         }
         What::Page { members, nodes, containers } => {
             runtime.block_on(page::measure(&dir, *members, *nodes, *containers))
@@ -263,7 +244,7 @@ mod refusals {
             assert_eq!(refused.exit_code(), 2, "{line}");
             refused.to_string()
         };
-        for option in ["failover --cuts", "containers --count", "writes --clients", "heartbeats --nodes"] {
+        for option in ["failover --cuts", "readme --times", "writes --clients", "heartbeats --nodes"] {
             for amount in ["0", "-1", "1.5", "", "many", "99999999999999999999"] {
                 let said = says(&format!("figures {option}={amount}"));
                 assert!(said.contains("1 at least") && said.contains(option.split(' ').next_back().unwrap()), "{said}");
@@ -278,7 +259,6 @@ mod refusals {
             "writes --window 2",
             "writes --store tape",
             "failover --profile hasty",
-            "containers --runtime docker",
         ] {
             says(&format!("figures {line}"));
         }

@@ -1,13 +1,11 @@
-//! Runs the same containers by the bare runtime, from a bundle that a node has made, for comparison with the cluster:
-//! one after another, many at a time, and moved by hand. Everything happens on threads with a mount namespace of their own, which ends
-//! with them.
+//! Migrates a container by hand with runc and CRIU, from a bundle that a node has made, for comparison with the cluster.
+//! Everything happens on a thread with a mount namespace of its own, which ends with it.
 
 use std::fs;
 use std::io::{self, Read};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -18,12 +16,8 @@ use serde_json::{Value, json};
 
 use super::Sample;
 
-/// Containers at a time for each core, as an agent starts them by default.
-const WORKERS: usize = 4;
-
 pub struct Bare {
     dir: PathBuf,
-    runtime: String,
     bundle: Value,
 }
 
@@ -41,55 +35,12 @@ pub fn bundle_beneath(dir: &Path) -> Result<Option<Value>> {
 }
 
 impl Bare {
-    pub fn new(dir: PathBuf, runtime: &str, bundle: &Value) -> Result<Bare> {
+    pub fn new(dir: PathBuf, bundle: &Value) -> Result<Bare> {
         fs::create_dir_all(&dir)?;
         fs::write(dir.join("file"), "")?;
         // Nothing reaches these containers, so CRIU needs no iptables to hold packets back.
         fs::write(dir.join("criu.conf"), "network-lock skip\n")?;
-        Ok(Bare { dir, runtime: runtime.to_owned(), bundle: bundle.clone() })
-    }
-
-    /// Creates and deletes `count` containers one after another, and returns the times of both.
-    pub fn singly(&self, count: usize) -> Result<(Sample, Sample)> {
-        self.apart(|| {
-            let (mut made, mut deleted) = (Sample::default(), Sample::default());
-            for number in 0..count {
-                let began = Instant::now();
-                self.start(number)?;
-                made.add(began.elapsed());
-                let began = Instant::now();
-                self.end(number)?;
-                deleted.add(began.elapsed());
-            }
-            Ok((made, deleted))
-        })
-    }
-
-    /// Returns the time from the first container that runs to the last.
-    pub fn together(&self, count: usize) -> Result<Duration> {
-        self.apart(|| {
-            let workers = WORKERS * std::thread::available_parallelism()?.get();
-            let next = AtomicUsize::new(0);
-            let work = || -> Result<Vec<Instant>> {
-                let mut running = Vec::new();
-                loop {
-                    let number = next.fetch_add(1, Ordering::Relaxed);
-                    if number >= count {
-                        return Ok(running);
-                    }
-                    self.start(number)?;
-                    running.push(Instant::now());
-                }
-            };
-            let all = std::thread::scope(|scope| {
-                let workers: Vec<_> = (0..workers).map(|_| scope.spawn(work)).collect();
-                workers.into_iter().map(|worker| worker.join().expect("no panic")).collect::<Result<Vec<_>>>()
-            });
-            (0..count).for_each(|number| drop(self.end(number)));
-            let all = all?.concat();
-            let (first, last) = (all.iter().min().context("none was started")?, all.iter().max());
-            Ok(last.map_or(Duration::ZERO, |last| *last - *first))
-        })
+        Ok(Bare { dir, bundle: bundle.clone() })
     }
 
     /// Saves and restores one `quoratectl dev counter` `times` times, and returns the pauses.
@@ -98,14 +49,14 @@ impl Bare {
         let namespaces = self.bundle["linux"]["namespaces"].as_array_mut().into_iter().flatten();
         namespaces.filter_map(Value::as_object_mut).for_each(|namespace| drop(namespace.remove("path")));
         self.apart(|| {
-            let (id, place) = self.place(0);
-            self.start(0)?;
+            let (id, place) = self.place();
+            self.start()?;
             let pauses = (0..times).try_fold(Sample::default(), |mut pauses, _| {
                 crate::processes::until_so("it has filled its memory", || place.join("area/count").exists());
                 pauses.add(self.move_once(&id, &place)?);
                 anyhow::Ok(pauses)
             });
-            self.end(0).and(pauses)
+            self.end().and(pauses)
         })
     }
 
@@ -151,8 +102,8 @@ impl Bare {
         std::thread::scope(|scope| scope.spawn(work).join().expect("no panic"))
     }
 
-    fn start(&self, number: usize) -> Result<()> {
-        let (id, place) = self.place(number);
+    fn start(&self) -> Result<()> {
+        let (id, place) = self.place();
         let folders = ["rootfs", "area", "upper", "work"].map(|name| place.join(name));
         folders.iter().try_for_each(fs::create_dir_all)?;
         let [root, area, upper, work] = folders;
@@ -169,27 +120,27 @@ impl Bare {
         self.order(&["run", "--detach", "--bundle", &place.display().to_string(), &id])
     }
 
-    fn end(&self, number: usize) -> Result<()> {
-        let (id, place) = self.place(number);
+    fn end(&self) -> Result<()> {
+        let (id, place) = self.place();
         let ended = self.order(&["delete", "--force", &id]);
         rustix::mount::unmount(place.join("rootfs"), UnmountFlags::DETACH)?;
         fs::remove_dir_all(&place)?;
         ended
     }
 
-    fn place(&self, number: usize) -> (String, PathBuf) {
-        let id = format!("bare-{}-{number}", std::process::id());
+    fn place(&self) -> (String, PathBuf) {
+        let id = format!("bare-{}", std::process::id());
         (id.clone(), self.dir.join(id))
     }
 
     fn order(&self, words: &[&str]) -> Result<()> {
         let log = self.dir.join("runtime.log");
-        let mut command = Command::new(&self.runtime);
+        let mut command = Command::new("runc");
         command.arg("--root").arg(self.dir.join("state")).arg("--log").arg(&log).args(words);
         command.env("CRIU_CONFIG_FILE", self.dir.join("criu.conf"));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let status = command.status().with_context(|| format!("start {}", self.runtime))?;
-        ensure!(status.success(), "{} {words:?} ended with {status}: see {}", self.runtime, log.display());
+        let status = command.status().context("start runc")?;
+        ensure!(status.success(), "runc {words:?} ended with {status}: see {}", log.display());
         Ok(())
     }
 }

@@ -4,7 +4,6 @@
 //! Reads one line of JSON for each node, orders such as `measure`, then `end`. Prints one line at the end, [`Heard`].
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::io::{BufRead, Read, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::rc::Rc;
@@ -17,7 +16,7 @@ use proto::wire::{self, heartbeat_down, heartbeat_reply};
 use serde::{Deserialize, Serialize};
 use tls::Connector;
 use tokio::sync::{mpsc, watch};
-use tokio::task::{AbortHandle, JoinError, JoinSet, LocalSet};
+use tokio::task::{JoinSet, LocalSet};
 use tokio::time::MissedTickBehavior;
 
 use super::Sample;
@@ -27,8 +26,6 @@ const EVERY: Duration = Duration::from_secs(1);
 /// Pause before a stream is opened again that was refused because the member did not know the node yet.
 const AGAIN: Duration = Duration::from_millis(50);
 const UNKNOWN_MAX: usize = 20;
-/// Start of the order that names a node to silence.
-const SILENCE: &str = "silence ";
 
 /// A simulated node: what opens its streams and what its heartbeats say.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -107,11 +104,6 @@ impl Crowd {
         self.say("reconnect")
     }
 
-    /// Ends the heartbeats of one node for good.
-    pub fn silence(&mut self, node: &Node) -> Result<()> {
-        self.say(&format!("{SILENCE}{}", node.node))
-    }
-
     pub fn end(mut self) -> Result<Heard> {
         self.say("end")?;
         let mut said = String::new();
@@ -146,23 +138,19 @@ pub async fn beat(member: &str, authority: &str) -> Result<Heard> {
     let shared = Rc::clone(&heard);
     let over = async {
         let mut nodes: JoinSet<Result<()>> = JoinSet::new();
-        let mut beating: BTreeMap<u64, AbortHandle> = BTreeMap::new();
         loop {
             tokio::select! {
                 order = orders.recv() => match order.context("nobody measures any more")?.as_str() {
                     "measure" => shared.borrow_mut().measured = true,
                     "reconnect" => drop(reconnects.send_replace(Some(Instant::now()))),
                     "end" => return anyhow::Ok(()),
-                    order if order.starts_with(SILENCE) => {
-                        beating.remove(&order[SILENCE.len()..].parse()?).context("a node that beats")?.abort();
-                    }
                     node => {
                         let node: Node = serde_json::from_str(node).context("a node as JSON")?;
                         let place = HeartbeatTarget { member: member.to_owned(), connector: connector.clone(), reconnects: reconnects.subscribe() };
-                        beating.insert(node.node, nodes.spawn_local(one(place, node, Rc::clone(&shared))));
+                        nodes.spawn_local(one(place, node, Rc::clone(&shared)));
                     }
                 },
-                Some(ended) = nodes.join_next() => if !ended.as_ref().is_err_and(JoinError::is_cancelled) {
+                Some(ended) = nodes.join_next() => {
                     ended??;
                     bail!("a node fell silent");
                 }

@@ -5,7 +5,6 @@
 
 pub mod backups;
 mod bare;
-pub mod containers;
 pub mod crowd;
 pub mod failover;
 mod etcd;
@@ -16,8 +15,8 @@ pub mod members;
 pub mod mirror_loads;
 pub mod moves;
 mod nodes;
-pub mod outage;
 pub mod page;
+pub mod readme;
 pub mod services;
 pub mod usage;
 pub mod volumes;
@@ -56,6 +55,13 @@ fn connector(authority: &str) -> Result<Connector> {
     }
     let key = hex::decode(authority).ok().and_then(|key| key.try_into().ok()).context("the key of an authority")?;
     Ok(Connector::new(Trust::of(vec![PublicKey(key)])))
+}
+
+/// Returns the middle one of at least one value; of two, the lower.
+fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.into_iter().collect();
+    values.sort_by(f64::total_cmp);
+    values[(values.len() - 1) / 2]
 }
 
 /// Durations of many equal operations.

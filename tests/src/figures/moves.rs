@@ -35,7 +35,7 @@ pub fn measure(dir: &Path, sizes_mib: &[u64], times: usize) -> Result<Figure> {
         connection.close().map_err(|said| anyhow!(said))?;
         let bundle = bare::bundle_beneath(&playground)?.context("the container has no bundle")?;
         lab.ctl(&["container", "delete", &name, "--wait"]);
-        let mut by_hand = Bare::new(dir.join(format!("bare-{size}")), "runc", &bundle)?.moved(times)?;
+        let mut by_hand = Bare::new(dir.join(format!("bare-{size}")), &bundle)?.moved(times)?;
         let [ours, by_hand] = [&mut ours, &mut by_hand].map(|sample| sample.quantile_ms(0.5));
         lines.push(format!("{size} MiB {ours:.0} ms, by hand {by_hand:.0} ms ({:.2} times)", ours / by_hand));
         rows.push(json!({ "memory_mib": size, "pause_ms": ours, "by_hand_ms": by_hand }));

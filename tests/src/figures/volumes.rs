@@ -112,27 +112,12 @@ fn cut(lab: &VmLab, node: &str, writers: &[String]) -> Result<(Duration, Vec<Dur
     Ok(((UNIX_EPOCH + Duration::from_millis(fenced.context("the node was fenced")?)).duration_since(wall)?, times))
 }
 
-/// Measures the failovers of a mirror, and then its write loads.
-pub fn measure_mirror(times: usize, crowd: usize) -> Result<Figure> {
-    // Each lab needs a thread, whose network namespace it replaces.
-    let failovers = std::thread::spawn(move || measure(Storages::Mirror, times, crowd));
-    let mut figure = failovers.join().map_err(|_| anyhow::anyhow!("the lab has failed"))??;
-    let loads = super::mirror_loads::measure(times)?;
-    figure.text += &format!("\n{}", loads.text);
-    figure.json["loads"] = loads.json;
-    Ok(figure)
-}
-
-/// Measures a SAN, and then a mirror with the same crowd.
-pub fn measure_san(times: usize, crowd: usize) -> Result<Figure> {
-    let in_own_lab = |storages, times| {
-        let figure = std::thread::spawn(move || measure(storages, times, crowd)).join();
-        figure.map_err(|_| anyhow::anyhow!("the lab has failed"))?
-    };
-    let (mut figure, mirror) = (in_own_lab(Storages::San, times)?, in_own_lab(Storages::Mirror, 1)?);
-    figure.text += &format!("\n{}", mirror.text);
-    figure.json["mirror"] = mirror.json;
-    Ok(figure)
+/// Waits until a mirror can take over again. Its copies catch up two at a time, so each gets the full patience.
+fn await_two_copies(lab: &VmLab, writers: &[String]) {
+    for name in writers.iter().filter(|_| lab.storages == Storages::Mirror) {
+        within(PATIENCE, "it has two copies", || (lab.usable_copies(name).len() == 2).then_some(()));
+    }
+    lab.await_whole();
 }
 
 pub fn measure(storages: Storages, times: usize, crowd: usize) -> Result<Figure> {
@@ -140,7 +125,7 @@ pub fn measure(storages: Storages, times: usize, crowd: usize) -> Result<Figure>
     let lab = VmLab::up(&Options { storages, ..Options::default() });
     let (by_hand, mut writers) = (ByHand(&lab, storages), vec!["writer".to_owned()]);
     lab.run_writer("writer", OWN, "");
-    let [mut failover, mut receipt, mut steps, mut writes, mut bare_writes, mut all]: [Sample; 6] = Default::default();
+    let [mut failover, mut receipt, mut steps, mut writes, mut bare_writes, mut last]: [Sample; 6] = Default::default();
     for round in 0..times {
         let node = lab.node_of("writer");
         lab.await_whole();
@@ -170,25 +155,30 @@ pub fn measure(storages: Storages, times: usize, crowd: usize) -> Result<Figure>
         lab.run_records(&name, OWN, &format!("--preferred-owner {node} --cpu 100m -- /bin/records {name} /data 60"));
         writers.push(name);
     }
-    lab.await_whole();
-    cut(&lab, node, &writers)?.1.into_iter().for_each(|took| all.add(took));
-    lab.boot(node);
+    for round in 1..=times {
+        let node = lab.node_of("writer");
+        await_two_copies(&lab, &writers);
+        let back = cut(&lab, node, &writers)?.1.into_iter().max().context("there is a writer")?;
+        eprintln!("cut {round} of {crowd} containers: the last has written after {back:.2?}");
+        last.add(back);
+        lab.boot(node);
+    }
+    await_two_copies(&lab, &writers);
     let faults: Vec<String> = writers.iter().flat_map(|writer| lab.faults_of_volume(writer)).collect();
     ensure!(faults.is_empty(), "{}", faults.join("; "));
 
-    let last = all.quantile_ms(1.0) / 1_000.0;
-    let [failover, receipt, steps, writes, bare_writes, all] =
-        [failover, receipt, steps, writes, bare_writes, all].map(|mut sample| sample.quantile_ms(0.5) / 1_000.0);
+    let [failover, receipt, steps, writes, bare_writes, last] =
+        [failover, receipt, steps, writes, bare_writes, last].map(|mut sample| sample.quantile_ms(0.5) / 1_000.0);
     let [rate, bare_rate] = [writes, bare_writes].map(|seconds| f64::from(WRITES) / seconds);
     let (kind, more, share) = (format!("{storages:?}").to_lowercase(), failover - receipt - steps, rate / bare_rate);
     let text = format!(
         "{kind}, medians of {times}: failover {failover:.2} s, which is {more:.2} s more than the receipt ({receipt:.2} s) and the \
-         steps by hand ({steps:.2} s); {rate:.0} synced writes a second, {share:.2} of {bare_rate:.0} by hand; {crowd} containers at \
-         once: median {all:.1} s, last {last:.1} s; no record lost"
+         steps by hand ({steps:.2} s); {rate:.0} synced writes a second, {share:.2} of {bare_rate:.0} by hand; the last of {crowd} \
+         containers at once {last:.1} s; no record lost"
     );
     let json = json!({
         "figure": "volumes", "kind": kind, "times": times, "failover_s": failover, "receipt_s": receipt, "by_hand_s": steps,
-        "writes_per_s": rate, "by_hand_writes_per_s": bare_rate, "containers": crowd, "median_s": all, "last_s": last,
+        "writes_per_s": rate, "by_hand_writes_per_s": bare_rate, "containers": crowd, "last_s": last,
     });
     Ok(Figure::new(text, json))
 }

@@ -14,14 +14,14 @@ use proto::v1;
 use proto::v1::container_service_client::ContainerServiceClient;
 use serde_json::json;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, LocalSet};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::Channel;
 use uuid::Uuid;
 
 use super::etcd::{self, Etcd};
 use super::members;
-use super::{Figure, Sample, usage};
+use super::{Figure, Sample, median, usage};
 
 /// Number of containers, as in a cluster of medium size: enough that not all clients write to the same one.
 const CONTAINERS: usize = 100;
@@ -38,6 +38,8 @@ pub struct Options {
     /// Writes that each client of a stream has under way. A session remembers no more than 128.
     pub window: usize,
     pub seconds: u64,
+    /// Runs of Quorate, and as many of etcd.
+    pub times: usize,
     /// Storage engine of the members: `sled` or `file`.
     pub store: String,
 }
@@ -50,62 +52,80 @@ enum Phase {
     Over,
 }
 
+/// The result of one run.
+#[derive(Clone, Copy)]
+struct Run {
+    rate: f64,
+    p50_ms: f64,
+    p99_ms: f64,
+    cores: Cores,
+}
+
 /// Needs a runtime of one thread: a closed loop needs no more, and the members need the cores.
 pub async fn measure(dir: &Path, options: &Options) -> Result<Figure> {
-    let cluster = members::start(3, dir, &options.store);
-    members::create_containers(&cluster, CONTAINERS, v1::DesiredState::Stopped).await?;
-    let leader = &cluster.members[cluster.leader()];
-    let local = tokio::task::LocalSet::new();
-    let before = members::status(&leader.api).await?.revision;
-    let place = cluster.members.iter().position(|member| member.api == leader.api).context("the leader is a member")?;
-    let pids = cluster.members.iter().map(|member| member.pid()).collect();
-    let target = Target { api: leader.api.clone(), pids, leader: place, is_etcd: false };
-    let (mut sample, took, cpu) = local.run_until(load(target, options)).await?;
-    let after = members::status(&leader.api).await?.revision;
-    let grown = (after - before) as usize;
-    ensure!(grown >= sample.len(), "{} writes were answered and the log grew by {grown}", sample.len());
-    ensure!(cluster.members[cluster.leader()].name == leader.name, "leadership moved while it was measured");
-
-    drop(cluster);
-    let rate = sample.len() as f64 / took.as_secs_f64();
-    let (p50, p99) = (sample.quantile_ms(0.5), sample.quantile_ms(0.99));
+    let version = etcd::version().filter(|_| !options.streaming);
+    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    // The two take turns, because the speed of the machine drifts.
+    for _ in 0..options.times {
+        ours.push(run_quorate(tempfile::tempdir_in(dir)?.path(), options).await?);
+        if version.is_some() {
+            theirs.push(run_etcd(tempfile::tempdir_in(dir)?.path(), options).await?);
+        }
+    }
+    let of = |part: fn(&Run) -> f64| median(ours.iter().map(part));
+    let (rate, p50, p99) = (of(|it| it.rate), of(|it| it.p50_ms), of(|it| it.p99_ms));
+    let (leader, follower, own) = (of(|it| it.cores.leader), of(|it| it.cores.follower), of(|it| it.cores.own));
     // Processor time for each write limits a machine without other work, whatever else this one does meanwhile.
-    let each = (cpu.leader + 2.0 * cpu.follower + cpu.own) * 1e6 / rate;
+    let each = of(|it| (it.cores.leader + 2.0 * it.cores.follower + it.cores.own) * 1e6 / it.rate);
     let mode = match (options.streaming, options.window) {
         (false, _) => "unary".to_owned(),
         (true, 1) => "streaming".to_owned(),
         (true, window) => format!("streaming with {window} under way each"),
     };
+    let Options { clients, times, seconds, window, store, .. } = options;
     let mut text = format!(
-        "{rate:.0} writes/s committed, p50 {p50:.1} ms, p99 {p99:.1} ms; {} clients, {mode}, {} of {BYTES} bytes in \
-         {:.1} s, store {}; cores used: leader {:.2}, followers {:.2} each, load {:.2}; {each:.0} µs of processor a write in all",
-        options.clients,
-        sample.len(),
-        took.as_secs_f64(),
-        options.store,
-        cpu.leader,
-        cpu.follower,
-        cpu.own,
+        "{rate:.0} writes/s of {BYTES} bytes committed, p50 {p50:.1} ms, p99 {p99:.1} ms; medians of {times} runs of \
+         {seconds} s, {clients} clients, {mode}, store {store}; cores used: leader {leader:.2}, followers \
+         {follower:.2} each, load {own:.2}; {each:.0} µs of processor a write in all",
     );
     let mut json = json!({
-        "figure": "writes", "clients": options.clients, "mode": mode, "window": options.window,
-        "store": options.store, "bytes": BYTES,
-        "writes": sample.len(), "seconds": took.as_secs_f64(), "per_second": rate, "p50_ms": p50, "p99_ms": p99,
-        "leader_cores": cpu.leader, "follower_cores": cpu.follower, "load_cores": cpu.own, "cpu_us_per_write": each,
+        "figure": "writes", "clients": clients, "mode": mode, "window": window, "store": store, "bytes": BYTES,
+        "times": times, "seconds": seconds, "per_second": rate, "p50_ms": p50, "p99_ms": p99,
+        "leader_cores": leader, "follower_cores": follower, "load_cores": own, "cpu_us_per_write": each,
     });
-    if let Some(version) = etcd::version().filter(|_| !options.streaming) {
-        let etcd = Etcd::start(dir)?;
-        let leader = etcd.leader().await?;
-        let target = Target { api: etcd.addresses[leader].clone(), pids: etcd.pids(), leader, is_etcd: true };
-        let (mut sample, took, _) = local.run_until(load(target, options)).await?;
-        let (theirs, p50) = (sample.len() as f64 / took.as_secs_f64(), sample.quantile_ms(0.5));
+    if let Some(version) = version {
+        let ratios: Vec<f64> = ours.iter().zip(&theirs).map(|(ours, theirs)| ours.rate / theirs.rate).collect();
+        let (rate, p50) = (median(theirs.iter().map(|it| it.rate)), median(theirs.iter().map(|it| it.p50_ms)));
+        let ratio = median(ratios.iter().copied());
         text += &format!(
-            "\netcd {version}: {theirs:.0} writes/s, p50 {p50:.1} ms; Quorate has {:.2} times that",
-            rate / theirs
+            "\netcd {version}: {rate:.0} writes/s, p50 {p50:.1} ms; Quorate has {ratio:.2} times that, the median of {ratios:.2?}"
         );
-        json["etcd"] = json!({ "version": version, "per_second": theirs, "p50_ms": p50, "ratio": rate / theirs });
+        json["etcd"] =
+            json!({ "version": version, "per_second": rate, "p50_ms": p50, "ratio": ratio, "ratios": ratios });
     }
     Ok(Figure::new(text, json))
+}
+
+async fn run_quorate(dir: &Path, options: &Options) -> Result<Run> {
+    let cluster = members::start(3, dir, &options.store);
+    members::create_containers(&cluster, CONTAINERS, v1::DesiredState::Stopped).await?;
+    let leader = cluster.leader();
+    let api = &cluster.members[leader].api;
+    let before = members::status(api).await?.revision;
+    let pids = cluster.members.iter().map(|member| member.pid()).collect();
+    let target = Target { api: api.clone(), pids, leader, is_etcd: false };
+    let (answered, run) = LocalSet::new().run_until(load(target, options)).await?;
+    let grown = (members::status(api).await?.revision - before) as usize;
+    ensure!(grown >= answered, "{answered} writes were answered and the log grew by {grown}");
+    ensure!(cluster.leader() == leader, "leadership moved while it was measured");
+    Ok(run)
+}
+
+async fn run_etcd(dir: &Path, options: &Options) -> Result<Run> {
+    let etcd = Etcd::start(dir)?;
+    let leader = etcd.leader().await?;
+    let target = Target { api: etcd.addresses[leader].clone(), pids: etcd.pids(), leader, is_etcd: true };
+    Ok(LocalSet::new().run_until(load(target, options)).await?.1)
 }
 
 /// The members that get the load.
@@ -119,13 +139,15 @@ struct Target {
 }
 
 /// Cores in use, on average, during the measurement.
+#[derive(Clone, Copy)]
 struct Cores {
     leader: f64,
     follower: f64,
     own: f64,
 }
 
-async fn load(Target { api, pids, leader, is_etcd }: Target, options: &Options) -> Result<(Sample, Duration, Cores)> {
+/// Returns the number of writes that were measured, and their figures.
+async fn load(Target { api, pids, leader, is_etcd }: Target, options: &Options) -> Result<(usize, Run)> {
     let phase = Rc::new(Cell::new(Phase::WarmUp));
     let mut clients: JoinSet<Result<Sample>> = JoinSet::new();
     if options.streaming {
@@ -171,7 +193,9 @@ async fn load(Target { api, pids, leader, is_etcd }: Target, options: &Options) 
         .collect();
     let members = cores[..cores.len() - 1].iter().sum::<f64>();
     let follower = (members - cores[leader]) / (cores.len() - 2) as f64;
-    Ok((sample, took, Cores { leader: cores[leader], follower, own: cores[cores.len() - 1] }))
+    let cores = Cores { leader: cores[leader], follower, own: cores[cores.len() - 1] };
+    let rate = sample.len() as f64 / took.as_secs_f64();
+    Ok((sample.len(), Run { rate, p50_ms: sample.quantile_ms(0.5), p99_ms: sample.quantile_ms(0.99), cores }))
 }
 
 /// One client that sends a write, waits for its answer, and goes on.

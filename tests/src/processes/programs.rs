@@ -10,6 +10,25 @@ use super::until;
 
 const PACKAGES: [&str; 4] = ["-p=controlplane", "-p=nodeagent", "-p=quorate-guard", "-p=quoratectl"];
 
+/// The folder of today's programs, if nothing is to be built.
+static GIVEN: OnceLock<Option<PathBuf>> = OnceLock::new();
+
+fn given() -> Option<PathBuf> {
+    GIVEN.get_or_init(named).clone()
+}
+
+fn named() -> Option<PathBuf> {
+    std::env::var_os("QUORATE_BIN_DIR").map(PathBuf::from)
+}
+
+/// Returns Cargo as the user calls it. A Cargo that is started by its own path lets rustup choose the compiler for each
+/// crate, and `dhcproto` names another toolchain.
+fn cargo() -> Command {
+    let mut cargo = Command::new("cargo");
+    cargo.args(["build", "--quiet", "--bins"]).args(PACKAGES).current_dir(env!("CARGO_MANIFEST_DIR"));
+    cargo
+}
+
 /// Where programs are taken from: today's build, or the folder of a released version.
 #[derive(Clone, Debug, Default)]
 pub struct Programs(Option<PathBuf>);
@@ -19,21 +38,22 @@ impl Programs {
         Programs(Some(folder.into()))
     }
 
+    /// Takes today's programs from beside this one, unless `QUORATE_BIN_DIR` names a folder. Call it before any is used.
+    pub fn never_build() {
+        GIVEN.get_or_init(|| named().or_else(|| Some(own_folder())));
+    }
+
     /// Today's programs with optimization, from `QUORATE_BIN_DIR` or else built now. Emulated machines need them.
     pub fn optimized() -> Programs {
         let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target");
         let built = || {
-            let mut build = Command::new(env!("CARGO"));
-            build
-                .args(["build", "--quiet", "--release", "--bins", "--target-dir"])
-                .arg(&target)
-                .args(PACKAGES)
-                .current_dir(env!("CARGO_MANIFEST_DIR"));
+            let mut build = cargo();
+            build.args(["--release", "--target-dir"]).arg(&target);
             let out = build.env_remove("RUSTC_WORKSPACE_WRAPPER").output().expect("cargo runs");
             assert!(out.status.success(), "the programs were not built:\n{}", String::from_utf8_lossy(&out.stderr));
             target.join("release")
         };
-        Programs(Some(std::env::var_os("QUORATE_BIN_DIR").map_or_else(built, PathBuf::from)))
+        Programs(Some(given().unwrap_or_else(built)))
     }
 
     /// The path of the program of that name.
@@ -61,29 +81,29 @@ impl Programs {
 /// if need be. Panics with cargo's message if the build fails.
 pub fn program(name: &str) -> PathBuf {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
-    let folder = FOLDER.get_or_init(|| match std::env::var_os("QUORATE_BIN_DIR") {
-        Some(folder) => PathBuf::from(folder),
-        None => build(),
-    });
+    let folder = FOLDER.get_or_init(|| given().unwrap_or_else(build));
     let path = folder.join(name);
     assert!(path.is_file(), "there is no {}: run `cargo build`, or set QUORATE_BIN_DIR", path.display());
     path
 }
 
+fn own_folder() -> PathBuf {
+    let own = std::env::current_exe().expect("this program has a path");
+    own.parent().expect("a program lies in a folder").to_owned()
+}
+
 /// Builds outdated programs, in the profile and target folder of this test.
 fn build() -> PathBuf {
-    let own = std::env::current_exe().expect("this test has a path");
-    let folder = own.parent().expect("a program lies in a folder");
-    // `figures` lies beside the programs that it measures; a test in …/target/<profile>/deps.
+    let folder = own_folder();
+    // `nemesis` lies beside the programs that it tests; a test in …/target/<profile>/deps.
     if !folder.ends_with("deps") {
-        return folder.to_owned();
+        return folder;
     }
     let folder = folder.parent().expect("deps lies in a folder").to_owned();
     let profile = folder.file_name().and_then(|name| name.to_str()).expect("a profile");
-    let mut build = Command::new(env!("CARGO"));
-    build.args(["build", "--quiet", "--bins"]).args(PACKAGES);
+    let mut build = cargo();
     build.args(["--profile", if profile == "debug" { "dev" } else { profile }]).arg("--target-dir");
-    build.arg(folder.parent().expect("a target folder")).current_dir(env!("CARGO_MANIFEST_DIR"));
+    build.arg(folder.parent().expect("a target folder"));
     let out = build.output().expect("cargo runs");
     assert!(out.status.success(), "the programs were not built:\n{}", String::from_utf8_lossy(&out.stderr));
     folder
