@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
 use tests::figures::{
-    Figure, backups, crowd, failover, heartbeats, mirror_loads, moves, page, readme, services, volumes, writes,
+    Figure, backups, crowd, failover, heartbeats, mirror_loads, moves, pacemaker, page, readme, services, volumes, writes,
 };
 use tests::vm_lab::Storages;
 
@@ -59,6 +59,15 @@ enum What {
     MirrorLoads {
         #[arg(long, default_value = "3", value_parser = at_least_one)]
         times: usize,
+    },
+    /// Compares failovers on a mirror with those of Pacemaker and DRBD, on the same booted machines (needs root)
+    Pacemaker {
+        /// Power cuts for each system, profile and number of containers
+        #[arg(long, default_value = "3", value_parser = at_least_one)]
+        times: usize,
+        /// Containers that fail over at once, beside the cuts under one
+        #[arg(long, default_value = "20", value_parser = at_least_one)]
+        containers: usize,
     },
     /// Measures the pause of a live migration, beside runc and criu used by hand (needs root and criu)
     Moves {
@@ -201,6 +210,7 @@ fn measured(cli: &Cli, runtime: &tokio::runtime::Runtime) -> Result<Figure> {
             volumes::measure(storages, *times, *containers)
         }
         What::MirrorLoads { times } => mirror_loads::measure(*times),
+        What::Pacemaker { times, containers } => pacemaker::measure(&dir, *times, *containers),
         What::Idle { seconds } => tests::figures::idle::measure(&dir, *seconds),
         What::Moves { sizes, times } => moves::measure(&dir, sizes, *times),
         What::Backups { files, mib, times, stopped } => backups::measure(&dir, *files, *mib, *times, *stopped),

@@ -15,6 +15,7 @@ pub mod members;
 pub mod mirror_loads;
 pub mod moves;
 mod nodes;
+pub mod pacemaker;
 pub mod page;
 pub mod readme;
 pub mod services;

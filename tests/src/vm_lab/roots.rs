@@ -23,6 +23,11 @@ pub fn server() -> PathBuf {
     kept("server", Some(&machine()))
 }
 
+/// Like [`server`], with Pacemaker.
+pub fn pacemaker() -> PathBuf {
+    kept("pacemaker", Some(&server()))
+}
+
 /// Returns the root folder of a system that runs PostgreSQL.
 pub fn postgres() -> PathBuf {
     kept("postgres", None).join("tree")

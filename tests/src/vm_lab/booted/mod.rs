@@ -68,7 +68,12 @@ impl Booted {
 
     /// Like [`Booted::up`]. Each machine also has a faulty disk with each of these file systems.
     pub fn with_faulty_disks(count: u8, installed: Installed<'_>, file_systems: &[&'static str]) -> Booted {
-        let (root, alone, folder, began) = (roots::server(), alone(), Folder::new("booted"), Instant::now());
+        Booted::on_root(roots::server(), count, installed, file_systems)
+    }
+
+    /// Like [`Booted::with_faulty_disks`], on a root that is derived from [`roots::server`].
+    pub fn on_root(root: PathBuf, count: u8, installed: Installed<'_>, file_systems: &[&'static str]) -> Booted {
+        let (alone, folder, began) = (alone(), Folder::new("booted"), Instant::now());
         let today = lan::publish(&root, folder.path());
         let package = match installed {
             Installed::Debian => None,
@@ -144,7 +149,7 @@ impl Booted {
 
     /// Prints a line with the real time since the lab began.
     pub fn note(&self, text: &str) {
-        println!("{:>5} s  {text}", self.began.elapsed().as_secs());
+        eprintln!("{:>5} s  {text}", self.began.elapsed().as_secs());
     }
 
     /// The folder with the consoles of the machines. If a test fails, it is kept and gets their journals.

@@ -1,0 +1,237 @@
+//! Compares failovers with those of Pacemaker and DRBD, which `pacemaker.sh` sets up. Each sample begins with a new
+//! installation of the same three booted machines, cuts the power of m1, and ends when every container has synced a record
+//! on m2. Times are those of the machines' clock.
+
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use serde::Serialize;
+use serde_json::json;
+
+use super::{Figure, Sample};
+use crate::vm_lab::booted::{Booted, Installed, Machine, Third, clock, items};
+use crate::vm_lab::{self, at_once, roots, within};
+
+/// Address of the power switch, as in `pacemaker.sh`.
+const SWITCH: &str = "10.9.1.254:8080";
+/// Seconds between a container's records, as in `pacemaker.sh`. The first comes at once, and more would only keep the
+/// emulated machines busy.
+const RECORD_EVERY: u64 = 10;
+/// Seconds of rest before a cut. Quorate's leases from before a change of members or profile have ended by then.
+const SETTLE: u64 = 5;
+/// Real time after which a wait fails. Emulated machines need minutes for Pacemaker's agents of 20 containers.
+const PATIENCE: Duration = Duration::from_secs(1_800);
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case", tag = "system", content = "profile")]
+enum Setup {
+    /// With this lease profile.
+    Quorate(&'static str),
+    /// With this profile of `pacemaker.sh`.
+    Pacemaker(&'static str),
+}
+
+/// One power cut. Its times are seconds since the cut.
+#[derive(Serialize)]
+struct Cut {
+    /// The machine that was Quorate's leader or Pacemaker's DC.
+    leader: String,
+    /// When the power switch was told to switch m1 off. Quorate uses none.
+    fenced_s: Option<f64>,
+    first_s: f64,
+    last_s: f64,
+}
+
+/// Cuts the power `times` times under one container and under `crowd`, for each setup in turn. Leaves the journal of m2
+/// from each sample in `dir`.
+pub fn measure(dir: &Path, times: usize, crowd: usize) -> Result<Figure> {
+    vm_lab::lacks().map_or(Ok(()), |reason| Err(anyhow::Error::msg(reason)))?;
+    ensure!(crowd <= 50, "the machines have room for 50 containers at most");
+    let setups = [Setup::Pacemaker("tuned"), Setup::Quorate("default"), Setup::Pacemaker("default")];
+    let crowded = setups.into_iter().filter(|_| crowd > 1).map(|setup| (setup, crowd, Vec::new()));
+    // A shorter lease saves the same time with any number of containers.
+    let single = [Setup::Quorate("fast")].into_iter().chain(setups).map(|setup| (setup, 1, Vec::new()));
+    let mut cases: Vec<(Setup, usize, Vec<Cut>)> = crowded.chain(single).collect();
+
+    let lab = Booted::on_root(roots::pacemaker(), 3, Installed::Today, &[]);
+    let switch = TcpListener::bind(SWITCH).context("listen as the power switch")?;
+    switch.set_nonblocking(true)?;
+    let versions = lab.machines[0].run("dpkg-query --show corosync drbd-utils pacemaker quorate");
+    let mut serial = 0;
+    for round in 0..times {
+        // Both systems fail over later if they lose their leader too, so each machine has that part in turn.
+        let leader = &lab.machines[round % lab.machines.len()];
+        for (setup, count, cuts) in &mut cases {
+            if serial > 0 {
+                lab.machines.iter().for_each(|machine| lab.reinstall(machine));
+                lab.power_on(&lab.all());
+            }
+            serial += 1;
+            let writers: Vec<String> = (1..=*count).map(|number| format!("s{serial}c{number}")).collect();
+            let cut = sample(&lab, &switch, *setup, leader, &writers)?;
+            lab.note(&format!("{}, {count} containers: {}", setup.name(), json!(cut)));
+            let journal = lab.machines[1].run("journalctl --boot --output short-monotonic");
+            std::fs::write(dir.join(format!("s{serial}.journal")), journal).context("save a journal")?;
+            cuts.push(cut);
+        }
+    }
+
+    let mut text = format!("power cut to the first synced record of the last container, medians of {times}:\n");
+    let mut results = Vec::new();
+    for (setup, count, cuts) in cases {
+        let mut lasts = Sample::default();
+        cuts.iter().for_each(|cut| lasts.add(Duration::from_secs_f64(cut.last_s)));
+        let median = lasts.quantile_ms(0.5) / 1_000.0;
+        let all: Vec<String> =
+            cuts.iter().map(|cut| format!("{:.1} s with leader {}", cut.last_s, cut.leader)).collect();
+        text += &format!("{count:>3} under {:<18} {median:>6.1} s ({})\n", setup.name(), all.join(", "));
+        results.push(json!({ "setup": setup, "containers": count, "median_s": median, "cuts": cuts }));
+    }
+    text += "m1 was cut, m2 took over; no record lost; only Quorate encrypts its traffic";
+    let versions: serde_json::Map<_, _> =
+        versions.lines().filter_map(|line| line.split_once('\t')).map(|(name, it)| (name.into(), it.into())).collect();
+    Ok(Figure::new(text, json!({ "figure": "pacemaker", "times": times, "versions": versions, "results": results })))
+}
+
+/// Starts `writers` on m1 of newly installed machines, and cuts its power.
+fn sample(lab: &Booted, listener: &TcpListener, setup: Setup, leader: &Machine, writers: &[String]) -> Result<Cut> {
+    let (victim, survivor) = (&lab.machines[0], &lab.machines[1]);
+    let mut switch = Switch { lab, listener, is_on: [true; 3], switched_off: None };
+    let (cut, firsts) = std::thread::scope(|scope| {
+        let work = scope.spawn(|| {
+            setup.start(lab, leader, writers);
+            let epochs: Vec<u64> = writers
+                .iter()
+                .map(|writer| within(PATIENCE, &format!("{writer} writes"), || lab.records.acks(writer).pop()).epoch)
+                .collect();
+            clock::hold(SETTLE);
+            ensure!(setup.leader(lab) == leader.name, "{} has not stayed the leader", leader.name);
+            ensure!(running(victim) == writers.len(), "not all containers run on {}", victim.name);
+            lab.note("the power of m1 is cut");
+            let cut = Instant::now();
+            victim.vm.power_off();
+            let first_elsewhere = |(writer, epoch): (&String, u64)| {
+                let first = || lab.records.acks(writer).into_iter().find(|ack| ack.epoch > epoch);
+                within(PATIENCE, &format!("{writer} writes again"), first).at
+            };
+            Ok((cut, writers.iter().zip(epochs).map(first_elsewhere).collect::<Vec<_>>()))
+        });
+        while !work.is_finished() {
+            switch.serve().context("serve as the power switch")?;
+        }
+        work.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })?;
+
+    ensure!(lab.all_but(victim).iter().all(|machine| machine.vm.is_on()), "a healthy machine was fenced");
+    ensure!(running(survivor) == writers.len(), "not all containers run on {}", survivor.name);
+    let faults: Vec<String> = writers.iter().filter_map(|writer| lab.records.disorder(writer)).collect();
+    ensure!(faults.is_empty(), "{}", faults.join("; "));
+    let seconds = |moment: Instant| clock::between(cut, moment).as_secs_f64();
+    let (first, last) = firsts.iter().min().zip(firsts.iter().max()).context("no container")?;
+    let is_fenced = switch.switched_off.is_some_and(|moment| (cut..*first).contains(&moment));
+    ensure!(is_fenced || matches!(setup, Setup::Quorate(_)), "Pacemaker has not fenced between cut and start");
+    let fenced_s = switch.switched_off.map(seconds);
+    Ok(Cut { leader: leader.name.clone(), fenced_s, first_s: seconds(*first), last_s: seconds(*last) })
+}
+
+/// Counts the recorders on a machine.
+fn running(machine: &Machine) -> usize {
+    machine.run("pgrep -x records || true").lines().count()
+}
+
+impl Setup {
+    fn name(self) -> String {
+        match self {
+            Setup::Quorate(profile) => format!("Quorate {profile}"),
+            Setup::Pacemaker(profile) => format!("Pacemaker {profile}"),
+        }
+    }
+
+    /// Forms the cluster, and returns when it has started `writers` and is idle.
+    fn start(self, lab: &Booted, leader: &Machine, writers: &[String]) {
+        let names = writers.join(" ");
+        match self {
+            Setup::Quorate(profile) => {
+                lab.form_cluster(Third::Witness);
+                lab.ctl(&format!("cluster settings --profile {profile}"));
+                lab.machines[0].run(&format!(
+                    "for name in {names}; do
+                        quoratectl container run $name --template records --network lan --cpu 0.05 --memory 64MiB \
+                            --preferred-owner m1 --no-wait -- /bin/records $name /data {RECORD_EVERY}
+                    done"
+                ));
+                lab.await_well();
+                if self.leader(lab) != leader.name {
+                    leader.await_success(&format!("quoratectl cluster transfer-leader {}", leader.name));
+                }
+            }
+            Setup::Pacemaker(profile) => {
+                let step = |machine: &Machine, step: &str| {
+                    let script = include_str!("pacemaker.sh");
+                    machine.run(&format!("cat >peer <<'SCRIPT'\n{script}SCRIPT\nbash peer {step} {profile} {names}"));
+                };
+                at_once(&lab.machines, |machine| step(machine, "prepare"));
+                step(leader, "elect");
+                at_once(&lab.all_but(leader), |machine| drop(machine.run("systemctl start pacemaker")));
+                step(&lab.machines[0], "configure");
+                lab.note("Pacemaker is configured");
+                step(&lab.machines[0], "await_idle");
+                at_once(&lab.machines, |machine| step(machine, "await_unthrottled"));
+            }
+        }
+    }
+
+    /// Returns the name of the machine that is Quorate's leader or Pacemaker's DC.
+    fn leader(self, lab: &Booted) -> String {
+        if let Setup::Pacemaker(_) = self {
+            return lab.machines[0].run("crmadmin --dc_lookup --quiet").trim().to_owned();
+        }
+        let status = lab.json("cluster status");
+        let leader = items(&status["members"]).iter().find(|member| member["id"] == status["leader"]);
+        leader.and_then(|member| member["name"].as_str()).unwrap_or_default().to_owned()
+    }
+}
+
+/// A power switch that answers at once, with the web page that `fence_eps` expects. Outlet 01 feeds m1. A machine stays
+/// off when its outlet is switched on again.
+struct Switch<'l> {
+    lab: &'l Booted,
+    listener: &'l TcpListener,
+    is_on: [bool; 3],
+    /// When an outlet was first switched off.
+    switched_off: Option<Instant>,
+}
+
+impl Switch<'_> {
+    /// Answers one request, or waits a moment if there is none.
+    fn serve(&mut self) -> io::Result<()> {
+        match self.listener.accept() {
+            // An agent whose machine has lost its power leaves its request unfinished.
+            Ok((stream, _)) => drop(self.answer(&stream)),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => std::thread::sleep(Duration::from_millis(2)),
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    fn answer(&mut self, mut stream: &TcpStream) -> io::Result<()> {
+        stream.set_read_timeout(Some(Duration::from_secs(5)))?;
+        let lines = BufReader::new(stream).lines().map_while(Result::ok);
+        let request: String = lines.take_while(|line| !line.is_empty()).collect();
+        let mut page = String::from("HTTP/1.0 200 OK\r\n\r\n");
+        for (machine, is_on) in self.lab.machines.iter().zip(&mut self.is_on) {
+            let outlet = format!("P{:02}", machine.vm.number);
+            if request.contains(&format!("?{outlet}=0")) {
+                machine.vm.power_off();
+                self.switched_off.get_or_insert_with(Instant::now);
+                *is_on = false;
+            }
+            *is_on |= request.contains(&format!("?{outlet}=1"));
+            page += &format!("{outlet}={}<br>", u8::from(*is_on));
+        }
+        stream.write_all(page.as_bytes())
+    }
+}
