@@ -22,6 +22,8 @@ const SWITCH: &str = "10.9.1.254:8080";
 const RECORD_EVERY: u64 = 10;
 /// Seconds of rest before a cut. Quorate's leases from before a change of members or profile have ended by then.
 const SETTLE: u64 = 5;
+/// Maximum number of set-ups for one sample. A host that stalls can disturb one.
+const ATTEMPTS: usize = 3;
 /// Real time after which a wait fails. Emulated machines need minutes for Pacemaker's agents of 20 containers.
 const PATIENCE: Duration = Duration::from_secs(1_800);
 
@@ -65,13 +67,20 @@ pub fn measure(dir: &Path, times: usize, crowd: usize) -> Result<Figure> {
         // Both systems fail over later if they lose their leader too, so each machine has that part in turn.
         let leader = &lab.machines[round % lab.machines.len()];
         for (setup, count, cuts) in &mut cases {
-            if serial > 0 {
-                lab.machines.iter().for_each(|machine| lab.reinstall(machine));
-                lab.power_on(&lab.all());
-            }
-            serial += 1;
-            let writers: Vec<String> = (1..=*count).map(|number| format!("s{serial}c{number}")).collect();
-            let cut = sample(&lab, &switch, *setup, leader, &writers)?;
+            let mut attempts = 0..ATTEMPTS;
+            let cut = loop {
+                attempts.next().context("the cluster does not come to rest; measure on a quieter machine")?;
+                if serial > 0 {
+                    lab.machines.iter().for_each(|machine| lab.reinstall(machine));
+                    lab.power_on(&lab.all());
+                }
+                serial += 1;
+                let writers: Vec<String> = (1..=*count).map(|number| format!("s{serial}c{number}")).collect();
+                match sample(&lab, &switch, *setup, leader, &writers)? {
+                    Some(cut) => break cut,
+                    None => lab.note("the leader or a container has moved before the cut, so the sample begins again"),
+                }
+            };
             lab.note(&format!("{}, {count} containers: {}", setup.name(), json!(cut)));
             let journal = lab.machines[1].run("journalctl --boot --output short-monotonic");
             std::fs::write(dir.join(format!("s{serial}.journal")), journal).context("save a journal")?;
@@ -96,20 +105,26 @@ pub fn measure(dir: &Path, times: usize, crowd: usize) -> Result<Figure> {
     Ok(Figure::new(text, json!({ "figure": "pacemaker", "times": times, "versions": versions, "results": results })))
 }
 
-/// Starts `writers` on m1 of newly installed machines, and cuts its power.
-fn sample(lab: &Booted, listener: &TcpListener, setup: Setup, leader: &Machine, writers: &[String]) -> Result<Cut> {
+/// Starts `writers` on m1 of newly installed machines, and cuts its power. Returns `None` without a cut if the cluster
+/// is not as it was set up.
+fn sample(
+    lab: &Booted,
+    listener: &TcpListener,
+    setup: Setup,
+    leader: &Machine,
+    writers: &[String],
+) -> Result<Option<Cut>> {
     let (victim, survivor) = (&lab.machines[0], &lab.machines[1]);
     let mut switch = Switch { lab, listener, is_on: [true; 3], switched_off: None };
-    let (cut, firsts) = std::thread::scope(|scope| {
+    let times = std::thread::scope(|scope| {
         let work = scope.spawn(|| {
             setup.start(lab, leader, writers);
-            let epochs: Vec<u64> = writers
-                .iter()
-                .map(|writer| within(PATIENCE, &format!("{writer} writes"), || lab.records.acks(writer).pop()).epoch)
-                .collect();
             clock::hold(SETTLE);
-            ensure!(setup.leader(lab) == leader.name, "{} has not stayed the leader", leader.name);
-            ensure!(running(victim) == writers.len(), "not all containers run on {}", victim.name);
+            if setup.leader(lab) != leader.name || running(victim) != writers.len() {
+                return None;
+            }
+            let epoch = |writer: &String| within(PATIENCE, "a first record", || lab.records.acks(writer).pop()).epoch;
+            let epochs: Vec<u64> = writers.iter().map(epoch).collect();
             lab.note("the power of m1 is cut");
             let cut = Instant::now();
             victim.vm.power_off();
@@ -117,13 +132,14 @@ fn sample(lab: &Booted, listener: &TcpListener, setup: Setup, leader: &Machine, 
                 let first = || lab.records.acks(writer).into_iter().find(|ack| ack.epoch > epoch);
                 within(PATIENCE, &format!("{writer} writes again"), first).at
             };
-            Ok((cut, writers.iter().zip(epochs).map(first_elsewhere).collect::<Vec<_>>()))
+            Some((cut, writers.iter().zip(epochs).map(first_elsewhere).collect::<Vec<_>>()))
         });
         while !work.is_finished() {
             switch.serve().context("serve as the power switch")?;
         }
-        work.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        anyhow::Ok(work.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })?;
+    let Some((cut, firsts)) = times else { return Ok(None) };
 
     ensure!(lab.all_but(victim).iter().all(|machine| machine.vm.is_on()), "a healthy machine was fenced");
     ensure!(running(survivor) == writers.len(), "not all containers run on {}", survivor.name);
@@ -134,7 +150,7 @@ fn sample(lab: &Booted, listener: &TcpListener, setup: Setup, leader: &Machine, 
     let is_fenced = switch.switched_off.is_some_and(|moment| (cut..*first).contains(&moment));
     ensure!(is_fenced || matches!(setup, Setup::Quorate(_)), "Pacemaker has not fenced between cut and start");
     let fenced_s = switch.switched_off.map(seconds);
-    Ok(Cut { leader: leader.name.clone(), fenced_s, first_s: seconds(*first), last_s: seconds(*last) })
+    Ok(Some(Cut { leader: leader.name.clone(), fenced_s, first_s: seconds(*first), last_s: seconds(*last) }))
 }
 
 /// Counts the recorders on a machine.
@@ -160,7 +176,7 @@ impl Setup {
                 lab.machines[0].run(&format!(
                     "for name in {names}; do
                         quoratectl container run $name --template records --network lan --cpu 0.05 --memory 64MiB \
-                            --preferred-owner m1 --no-wait -- /bin/records $name /data {RECORD_EVERY}
+                            --preferred-owner m1 -- /bin/records $name /data {RECORD_EVERY}
                     done"
                 ));
                 lab.await_well();
