@@ -7,7 +7,8 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
 use tests::figures::{
-    Figure, backups, crowd, failover, heartbeats, mirror_loads, moves, pacemaker, page, readme, services, volumes, writes,
+    Figure, backups, crowd, failover, heartbeats, mirror_loads, moves, pacemaker, page, readme, services, volumes,
+    writes,
 };
 use tests::vm_lab::Storages;
 

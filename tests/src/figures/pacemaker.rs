@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde::Serialize;
 use serde_json::json;
 
-use super::{Figure, Sample};
+use super::{Figure, median};
 use crate::vm_lab::booted::{Booted, Installed, Machine, Third, clock, items};
 use crate::vm_lab::{self, at_once, roots, within};
 
@@ -91,9 +91,7 @@ pub fn measure(dir: &Path, times: usize, crowd: usize) -> Result<Figure> {
     let mut text = format!("power cut to the first synced record of the last container, medians of {times}:\n");
     let mut results = Vec::new();
     for (setup, count, cuts) in cases {
-        let mut lasts = Sample::default();
-        cuts.iter().for_each(|cut| lasts.add(Duration::from_secs_f64(cut.last_s)));
-        let median = lasts.quantile_ms(0.5) / 1_000.0;
+        let median = median(cuts.iter().map(|cut| cut.last_s));
         let all: Vec<String> =
             cuts.iter().map(|cut| format!("{:.1} s with leader {}", cut.last_s, cut.leader)).collect();
         text += &format!("{count:>3} under {:<18} {median:>6.1} s ({})\n", setup.name(), all.join(", "));

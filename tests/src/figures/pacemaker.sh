@@ -11,7 +11,7 @@ if [ "$profile" = tuned ]; then
     # corosync.conf(5): a lost node is noticed after `token`, and the new membership forms after `consensus`, which follows
     # as 1.2 times that. The manual names no lowest value; this one tolerates a shorter stall than any of Quorate's leases.
     totem+=$'token: 500\n'
-    # corosync.conf(5): knet's timers would shrink with the token, and its links would flap. These are the usual ones.
+    # corosync.conf(5): knet's timers would shrink with the token, and its links would flap. These are the defaults.
     totem+=$'interface {\nlinknumber: 0\nknet_ping_interval: 750\nknet_ping_timeout: 1500\n}\n'
     # corosync.conf(5): the third node would add 650 ms to the token.
     totem+=$'token_coefficient: 0\n'
@@ -21,7 +21,7 @@ if [ "$profile" = tuned ]; then
     properties+=(stonith-action=off)
     # Pacemaker Explained: a node runs two actions for each core, and fewer under load, though many actions only wait.
     properties+=(node-action-limit=100 load-threshold=10000% batch-limit=-1)
-    # The metadata of ocf:linbit:drbd allows this. Notifications call the agent four more times in each failover.
+    # The metadata of ocf:linbit:drbd allows this. Each notification is one more call of the agent.
     notify=false agent+=(ignore_missing_notifications=true)
 fi
 
@@ -199,6 +199,7 @@ configure() {
         mkfs.ext4 -q -F -b 4096 -E nodiscard "/dev/drbd$index"
         mount "/dev/drbd$index" "/srv/${containers[index]}/data"
         OCF_RESOURCE_INSTANCE=${containers[index]} /usr/lib/ocf/resource.d/lab/container start
+        echo "${containers[index]} runs"
     done
     until [ "$(crm_mon --output-as xml | grep -c '<node name.* online="true"')" = 3 ]; do pause; done
     cat >/root/configuration.xml <<END
