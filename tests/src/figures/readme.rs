@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::{Value, json};
 
-use super::{Figure, etcd, failover, moves, volumes, writes};
+use super::{Figure, etcd, failover, moves, pacemaker, volumes, writes};
 use crate::lab::namespaces::tool;
 use crate::vm_lab::{self, Storages};
 
@@ -35,9 +35,11 @@ pub fn measure(dir: &Path, times: usize) -> Result<Figure> {
     let nfs = apart(dir, |_| failover::measure_on_nfs(times, "default"));
     let volumes = [Storages::Mirror, Storages::San, Storages::Rbd]
         .map(|storages| apart(dir, |_| volumes::measure(storages, times, CROWD)));
+    let peer = apart(dir, |dir| pacemaker::measure(dir, times, CROWD));
 
-    let json =
-        json!({ "figure": "readme", "local": local, "nfs": nfs, "volumes": volumes, "moves": moves, "writes": writes });
+    let json = json!({ "figure": "readme", "local": local, "nfs": nfs, "volumes": volumes, "pacemaker": peer,
+        "moves": moves, "writes": writes
+    });
     Ok(Figure::new(format!("{}\nmedians", rows(&json)?), json))
 }
 
@@ -70,6 +72,17 @@ fn rows(all: &Value) -> Result<String> {
         let cells = (0..count).map(|place| show(&path.replace('*', &place.to_string())));
         anyhow::Ok(cells.collect::<Result<Vec<_>>>()?.join(", "))
     };
+    let peers = |count: usize| {
+        let median = |system: &str, profile: &str| {
+            let setup = json!({ "system": system, "profile": profile });
+            let mut results = all["pacemaker"]["results"].as_array().into_iter().flatten();
+            let place = results.position(|it| it["setup"] == setup && it["containers"] == count);
+            seconds(&format!("/pacemaker/results/{}/median_s", place.context("Pacemaker was not measured")?))
+        };
+        let [ours, default, tuned] =
+            [median("quorate", "default")?, median("pacemaker", "default")?, median("pacemaker", "tuned")?];
+        anyhow::Ok(format!("{ours}; Pacemaker: {default}, tuned {tuned}"))
+    };
     let rows = [
         (
             "failover after a power cut: local directory, NFS, mirror, SAN, Ceph",
@@ -84,6 +97,8 @@ fn rows(all: &Value) -> Result<String> {
             "the last of 20 containers that fail over at once: mirror, SAN, Ceph",
             each("/volumes/*/last_s", 3, &seconds)?,
         ),
+        ("failover on a mirror, beside Pacemaker with DRBD", peers(1)?),
+        ("the same, for the last of 20 containers", peers(CROWD)?),
         (
             "pause of a live migration with 100 MiB and 1,000 MiB of memory",
             each("/moves/sizes/*/pause_ms", 2, &seconds)?,
