@@ -7,8 +7,8 @@ use super::*;
 const NO_TEST: &str = "controlplane/src/store/tests/writer.rs";
 /// The features that `tests/group` builds with.
 const FEATURES: [&str; 3] = ["lab", "live", "services"];
-/// Scripts that run tests or prepare for them, and are none.
-const TOOLS: [&str; 4] = ["tests/run", "tests/group", "tests/setup", "tests/criu"];
+/// Scripts that run tests, prepare for them or measure, and are none.
+const TOOLS: [&str; 5] = ["tests/run", "tests/group", "tests/setup", "tests/criu", "tests/figures"];
 
 /// Returns the words of an array in `tests/group`.
 fn groups<'a>(tree: &'a Tree, array: &str) -> Vec<&'a str> {
