@@ -169,11 +169,13 @@ impl Setup {
         let names = writers.join(" ");
         match self {
             Setup::Quorate(profile) => {
+                // The peer's containers have no CPU limit, so these get the highest that fits on one machine.
+                let cpu = (3_000 / writers.len()).min(1_000);
                 lab.form_cluster(Third::Witness);
                 lab.ctl(&format!("cluster settings --profile {profile}"));
                 lab.machines[0].run(&format!(
                     "for name in {names}; do
-                        quoratectl container run $name --template records --network lan --cpu 0.05 --memory 64MiB \
+                        quoratectl container run $name --template records --network lan --cpu {cpu}m --memory 64MiB \
                             --preferred-owner m1 -- /bin/records $name /data {RECORD_EVERY}
                     done"
                 ));

@@ -37,8 +37,9 @@ pub fn measure(dir: &Path, times: usize) -> Result<Figure> {
         .map(|storages| apart(dir, |_| volumes::measure(storages, times, CROWD)));
     let peer = apart(dir, |dir| pacemaker::measure(dir, times, CROWD));
 
-    let json = json!({ "figure": "readme", "local": local, "nfs": nfs, "volumes": volumes, "pacemaker": peer,
-        "moves": moves, "writes": writes
+    let json = json!({
+        "figure": "readme", "local": local, "nfs": nfs, "volumes": volumes, "pacemaker": peer, "moves": moves,
+        "writes": writes,
     });
     Ok(Figure::new(format!("{}\nmedians", rows(&json)?), json))
 }
