@@ -190,7 +190,7 @@ impl World {
                 ("run carried out", Reply::Ended(Box::new(self.play_run(state, run))))
             }
             Task::EndAttempt { .. } => return Some(Reply::Done),
-            Task::WriteDefinitions { batch, .. } if self.is_current(leader) => {
+            Task::WriteDefinitions { node, batch, .. } if reaches(&node) && self.is_current(leader) => {
                 self.site
                     .definitions
                     .extend(batch.iter().filter_map(|(id, _)| Some((*id, Arc::clone(&state.container(*id)?.spec)))));

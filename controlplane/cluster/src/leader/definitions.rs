@@ -1,7 +1,7 @@
 //! Keeps the definition of each container beside its files, so that a new cluster can adopt them. A new leader sends all
 //! definitions once, and nodes write those that differ.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::task::{Subject, Task};
 use super::turn::{Ended, Loop, Turn, by_size};
@@ -29,6 +29,8 @@ pub(super) struct Definitions {
     /// What the last comparison has left to write, or without a hash to remove.
     due: BTreeMap<StorageLocation, BTreeMap<ContainerId, Option<u128>>>,
     next_comparison: WallTime,
+    /// The nodes that have connected to this leader, and so take no more orders from an earlier one.
+    connected: BTreeSet<NodeId>,
 }
 
 impl Loop for Definitions {
@@ -43,6 +45,7 @@ impl Loop for Definitions {
     fn step(&mut self, turn: &mut Turn<'_>) {
         if turn.is_due(self.next_comparison) {
             self.next_comparison = turn.now + by_size(EVERY, turn.state);
+            self.note_connections(turn);
             self.compare(turn.state);
         }
         let mut running = turn.running().count();
@@ -79,6 +82,24 @@ impl Loop for Definitions {
 }
 
 impl Definitions {
+    /// An earlier leader that stood still can overwrite a definition through a node that is still connected to it. So
+    /// shared storages get theirs again after the first connection of each node.
+    fn note_connections(&mut self, turn: &mut Turn<'_>) {
+        let known = self.connected.len();
+        for node in turn.state.nodes().filter(|node| node.up().is_some()) {
+            if turn.seen.is_connected(node.id) {
+                self.connected.insert(node.id);
+            } else if !self.connected.contains(&node.id) {
+                turn.again_in(EVERY * 5);
+            }
+        }
+        if self.connected.len() > known {
+            let shared = self.written.iter_mut().filter(|((_, (_, home)), _)| home.is_none());
+            // The entries stay, because they also tell what to remove when a container is deleted.
+            shared.for_each(|(_, hash)| *hash = 0);
+        }
+    }
+
     fn compare(&mut self, state: &State) {
         self.due.clear();
         let is_gone = |id: &ContainerId| state.container(*id).is_none_or(|it| it.desired == Desired::Deleted);
