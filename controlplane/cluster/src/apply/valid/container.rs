@@ -319,7 +319,7 @@ fn disk(state: &State, spec: &ContainerSpec) -> Result<(), Rejected> {
     // A system gets an image on other storages too, where their file system cannot hold its files.
     let kind = kind.filter(|_| spec.privileges == Privileges::Program);
     if let Some(kind) = kind.filter(|kind| !kind.has_sizes()) {
-        let problem = reworded!("storage {} is of kind {}, which cannot limit volumes; use loop, mirror or rbd", was "storage {} is of kind {}, which gives areas no size; loop, mirror and rbd do",
+        let problem = reworded!("storage {} is of kind {}, which cannot limit volumes; use loop, mirror, rbd or san", was "storage {} is of kind {}, which gives areas no size; loop, mirror and rbd do",
             spec.storage,
             kind.word()
         );
