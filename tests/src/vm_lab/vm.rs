@@ -56,6 +56,13 @@ pub fn add_programs(folder: &Path, programs: &Programs) {
     }
 }
 
+/// Returns the rate of the host's time stamp counter, which emulated machines read too. On x86, BogoMIPS are twice its MHz.
+fn host_tsc_khz() -> Option<u64> {
+    let info = fs::read_to_string("/proc/cpuinfo").ok()?;
+    let (_, bogomips) = info.lines().find(|line| line.starts_with("bogomips"))?.split_once(':')?;
+    bogomips.trim().parse().ok().map(|bogomips: f64| (bogomips * 500.0) as u64)
+}
+
 /// How the clocks of an emulated machine run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Clock {
@@ -157,7 +164,10 @@ impl Vm {
         add("-initrd", format!("{root}/initrd"));
         // With random addresses the emulator would translate every program again at each of its starts.
         let quick = "mitigations=off norandmaps cryptomgr.notests init_on_alloc=0 no_timer_check";
-        add("-append", format!("console=ttyS0 loglevel=5 {quick} {words} number={number}"));
+        // On a busy host the kernel mismeasures the counter, and its clock then runs several times too fast.
+        let counter = host_tsc_khz().filter(|_| !has_kvm() && clock == Clock::Real);
+        let counter = counter.map(|khz| format!("tsc_early_khz={khz}")).unwrap_or_default();
+        add("-append", format!("console=ttyS0 loglevel=5 {quick} {counter} {words} number={number}"));
         add("-chardev", format!("file,id=console,append=on,path={folder}/vm{number}.console"));
         add("-serial", "chardev:console".to_owned());
         add("-monitor", format!("unix:{},server=on,wait=off", monitor.display()));
@@ -200,7 +210,7 @@ impl Vm {
         let mut since = Instant::now();
         within(PATIENCE, &format!("machine {} boots", self.number), || {
             if since.elapsed() > BOOTS_WITHIN {
-                println!("machine {} has not booted, and is reset", self.number);
+                eprintln!("machine {} has not booted, and is reset", self.number);
                 self.power_off();
                 self.power_on();
                 since = Instant::now();
