@@ -4,6 +4,7 @@
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -51,7 +52,7 @@ struct Cut {
 /// from each sample in `dir`.
 pub fn measure(dir: &Path, times: usize, crowd: usize) -> Result<Figure> {
     vm_lab::lacks().map_or(Ok(()), |reason| Err(anyhow::Error::msg(reason)))?;
-    ensure!(crowd <= 50, "the machines have room for 50 containers at most");
+    ensure!(crowd <= 20, "the machines have room for 20 containers at most");
     let setups = [Setup::Pacemaker("tuned"), Setup::Quorate("default"), Setup::Pacemaker("default")];
     let crowded = setups.into_iter().filter(|_| crowd > 1).map(|setup| (setup, crowd, Vec::new()));
     // A shorter lease saves the same time with any number of containers.
@@ -78,7 +79,7 @@ pub fn measure(dir: &Path, times: usize, crowd: usize) -> Result<Figure> {
                 let writers: Vec<String> = (1..=*count).map(|number| format!("s{serial}c{number}")).collect();
                 match sample(&lab, &switch, *setup, leader, &writers)? {
                     Some(cut) => break cut,
-                    None => lab.note("the leader or a container has moved before the cut, so the sample begins again"),
+                    None => lab.note(&format!("{} was disturbed, so the sample begins again", setup.name())),
                 }
             };
             lab.note(&format!("{}, {count} containers: {}", setup.name(), json!(cut)));
@@ -88,6 +89,7 @@ pub fn measure(dir: &Path, times: usize, crowd: usize) -> Result<Figure> {
         }
     }
 
+    let repeated = serial - times * cases.len();
     let mut text = format!("power cut to the first synced record of the last container, medians of {times}:\n");
     let mut results = Vec::new();
     for (setup, count, cuts) in cases {
@@ -97,14 +99,16 @@ pub fn measure(dir: &Path, times: usize, crowd: usize) -> Result<Figure> {
         text += &format!("{count:>3} under {:<18} {median:>6.1} s ({})\n", setup.name(), all.join(", "));
         results.push(json!({ "setup": setup, "containers": count, "median_s": median, "cuts": cuts }));
     }
-    text += "m1 was cut, m2 took over; no record lost; only Quorate encrypts its traffic";
+    text += &format!("by the machines' slowed clock; m1 was cut, m2 took over; {repeated} samples repeated\n");
+    text += "only Quorate encrypts its traffic; DRBD's fence handler has a fix that Debian lacks; no record lost";
     let versions: serde_json::Map<_, _> =
         versions.lines().filter_map(|line| line.split_once('\t')).map(|(name, it)| (name.into(), it.into())).collect();
-    Ok(Figure::new(text, json!({ "figure": "pacemaker", "times": times, "versions": versions, "results": results })))
+    let json = json!({ "figure": "pacemaker", "times": times, "repeated": repeated, "versions": versions, "results": results });
+    Ok(Figure::new(text, json))
 }
 
-/// Starts `writers` on m1 of newly installed machines, and cuts its power. Returns `None` without a cut if the cluster
-/// is not as it was set up.
+/// Starts `writers` on m1 of newly installed machines, and cuts its power. Returns `None` if the cluster does not stay as
+/// it was set up, or fences a healthy machine.
 fn sample(
     lab: &Booted,
     listener: &TcpListener,
@@ -114,11 +118,16 @@ fn sample(
 ) -> Result<Option<Cut>> {
     let (victim, survivor) = (&lab.machines[0], &lab.machines[1]);
     let mut switch = Switch { lab, listener, is_on: [true; 3], switched_off: None };
+    let others_are_on = || lab.all_but(victim).iter().all(|machine| machine.vm.is_on());
+    let set_up = || {
+        setup.start(lab, leader, writers);
+        clock::hold(SETTLE);
+        others_are_on() && setup.leader(lab) == leader.name && running(victim) == writers.len()
+    };
     let times = std::thread::scope(|scope| {
         let work = scope.spawn(|| {
-            setup.start(lab, leader, writers);
-            clock::hold(SETTLE);
-            if setup.leader(lab) != leader.name || running(victim) != writers.len() {
+            // The lab panics when a command fails, which would lose hours of earlier samples.
+            if !catch_unwind(AssertUnwindSafe(set_up)).unwrap_or(false) {
                 return None;
             }
             let epoch = |writer: &String| within(PATIENCE, "a first record", || lab.records.acks(writer).pop()).epoch;
@@ -127,10 +136,11 @@ fn sample(
             let cut = Instant::now();
             victim.vm.power_off();
             let first_elsewhere = |(writer, epoch): (&String, u64)| {
-                let first = || lab.records.acks(writer).into_iter().find(|ack| ack.epoch > epoch);
-                within(PATIENCE, &format!("{writer} writes again"), first).at
+                let first = || lab.records.acks(writer).into_iter().find(|ack| ack.epoch > epoch).map(|ack| ack.at);
+                let outcome = || if others_are_on() { first().map(Some) } else { Some(None) };
+                within(PATIENCE, &format!("{writer} writes again"), outcome)
             };
-            Some((cut, writers.iter().zip(epochs).map(first_elsewhere).collect::<Vec<_>>()))
+            Some((cut, writers.iter().zip(epochs).map(first_elsewhere).collect::<Option<Vec<_>>>()?))
         });
         while !work.is_finished() {
             switch.serve().context("serve as the power switch")?;
@@ -139,7 +149,6 @@ fn sample(
     })?;
     let Some((cut, firsts)) = times else { return Ok(None) };
 
-    ensure!(lab.all_but(victim).iter().all(|machine| machine.vm.is_on()), "a healthy machine was fenced");
     ensure!(running(survivor) == writers.len(), "not all containers run on {}", survivor.name);
     let faults: Vec<String> = writers.iter().filter_map(|writer| lab.records.disorder(writer)).collect();
     ensure!(faults.is_empty(), "{}", faults.join("; "));
@@ -169,13 +178,12 @@ impl Setup {
         let names = writers.join(" ");
         match self {
             Setup::Quorate(profile) => {
-                // The peer's containers have no CPU limit, so these get the highest that fits on one machine.
-                let cpu = (3_000 / writers.len()).min(1_000);
                 lab.form_cluster(Third::Witness);
-                lab.ctl(&format!("cluster settings --profile {profile}"));
+                // The peer's containers have no CPU limit, so each of these may use the machine's whole core.
+                lab.ctl(&format!("cluster settings --profile {profile} --cpu-overcommit 32"));
                 lab.machines[0].run(&format!(
                     "for name in {names}; do
-                        quoratectl container run $name --template records --network lan --cpu {cpu}m --memory 64MiB \
+                        quoratectl container run $name --template records --network lan --cpu 1 --memory 64MiB \
                             --preferred-owner m1 -- /bin/records $name /data {RECORD_EVERY}
                     done"
                 ));

@@ -208,6 +208,7 @@ configure() {
     $(cibadmin --query --scope nodes)
     <resources>$(resources)</resources>
     <constraints>$(constraints)</constraints>
+    <rsc_defaults>$(pairs meta_attributes stay resource-stickiness=100)</rsc_defaults>
     <op_defaults>$(pairs meta_attributes limits timeout=100s)</op_defaults>
 </configuration>
 END
@@ -225,6 +226,8 @@ await_idle() {
 # Waits, on every machine, until the load of the set-up no longer throttles Pacemaker. On one core that begins at a load
 # average of 0.58. Load that remains after two minutes is Pacemaker's own.
 await_unthrottled() {
+    # Pacemaker looks at the load every 30 s, and then also counts the work of its CIB daemon since the last look.
+    while ((SECONDS < 31)); do pause; done
     while ((SECONDS < 120)); do
         mode=$(grep 'New throttle mode' /var/log/pacemaker/pacemaker.log | tail -1 || true)
         read -r load _ </proc/loadavg

@@ -18,7 +18,8 @@ const CLIENTS: [usize; 3] = [1, 64, 1_000];
 pub fn measure(dir: &Path, times: usize) -> Result<Figure> {
     vm_lab::lacks().map_or(Ok(()), |reason| Err(anyhow!(reason)))?;
     ensure!(etcd::version().is_some() && tool("criu"), "etcd and criu must be on the PATH; run tests/setup --long");
-    let changed = std::env::vars_os().find(|(name, _)| name.to_string_lossy().starts_with("QUORATE_AGENT_"));
+    let is_setting = |name: &str| name.starts_with("QUORATE_AGENT_") || name == "QUORATE_SLOWDOWN";
+    let changed = std::env::vars_os().find(|(name, _)| is_setting(&name.to_string_lossy()));
     changed.map_or(Ok(()), |(name, _)| Err(anyhow!("{} changes a default; unset it", name.display())))?;
 
     let more = 2 * times - 1;
@@ -35,13 +36,14 @@ pub fn measure(dir: &Path, times: usize) -> Result<Figure> {
     let nfs = apart(dir, |_| failover::measure_on_nfs(times, "default"));
     let volumes = [Storages::Mirror, Storages::San, Storages::Rbd]
         .map(|storages| apart(dir, |_| volumes::measure(storages, times, CROWD)));
-    let peer = apart(dir, |dir| pacemaker::measure(dir, times, CROWD));
+    let peer = apart(dir, |_| pacemaker::measure(dir, times, CROWD));
 
     let json = json!({
         "figure": "readme", "local": local, "nfs": nfs, "volumes": volumes, "pacemaker": peer, "moves": moves,
         "writes": writes,
     });
-    Ok(Figure::new(format!("{}\nmedians", rows(&json)?), json))
+    let rows = rows(&json).with_context(|| format!("these results are incomplete: {json}"))?;
+    Ok(Figure::new(format!("{rows}\nmedians"), json))
 }
 
 /// Runs one measurement on a thread of its own, because a lab replaces its thread's network namespace. A failure gives
@@ -98,7 +100,7 @@ fn rows(all: &Value) -> Result<String> {
             "the last of 20 containers that fail over at once: mirror, SAN, Ceph",
             each("/volumes/*/last_s", 3, &seconds)?,
         ),
-        ("failover on a mirror, beside Pacemaker with DRBD", peers(1)?),
+        ("failover on a mirror beside Pacemaker with DRBD, by a slowed clock", peers(1)?),
         ("the same, for the last of 20 containers", peers(CROWD)?),
         (
             "pause of a live migration with 100 MiB and 1,000 MiB of memory",

@@ -10,10 +10,13 @@ use super::{Figure, Sample};
 use crate::vm_lab::ceph::POOL;
 use crate::vm_lab::san::SPARE_LUN;
 use crate::vm_lab::volumes::OWN;
-use crate::vm_lab::{self, NODES, Network, Options, PATIENCE, Storages, VmLab, within};
+use crate::vm_lab::{self, NODES, Network, Options, PATIENCE, Storages, VmLab, hold, within};
 
 /// Synced writes of 4 KiB in one sample.
 const WRITES: u32 = 200;
+/// Seconds of rest before a sample. An agent that has just started tries out its machine, which takes all of an emulated
+/// processor.
+const SETTLE: u64 = 30;
 const MOUNT: &str =
     "mkdir -p /mnt/hand; mount $device /mnt/hand; dd if=/dev/zero of=/mnt/hand/first count=1 conv=fsync";
 
@@ -120,15 +123,24 @@ fn await_two_copies(lab: &VmLab, writers: &[String]) {
     lab.await_whole();
 }
 
+/// Stops `writers`, and fails if their volumes lack an acknowledged record.
+fn check_records(lab: &VmLab, writers: &[String]) -> Result<()> {
+    await_two_copies(lab, writers);
+    let faults: Vec<String> = writers.iter().flat_map(|writer| lab.faults_of_volume(writer)).collect();
+    ensure!(faults.is_empty(), "{}", faults.join("; "));
+    Ok(())
+}
+
 pub fn measure(storages: Storages, times: usize, crowd: usize) -> Result<Figure> {
     vm_lab::lacks().map_or(Ok(()), |reason| Err(anyhow::Error::msg(reason)))?;
     let lab = VmLab::up(&Options { storages, ..Options::default() });
-    let (by_hand, mut writers) = (ByHand(&lab, storages), vec!["writer".to_owned()]);
+    let (by_hand, writers) = (ByHand(&lab, storages), ["writer".to_owned()]);
     lab.run_writer("writer", OWN, "");
     let [mut failover, mut receipt, mut steps, mut writes, mut bare_writes, mut last]: [Sample; 6] = Default::default();
     for round in 0..times {
         let node = lab.node_of("writer");
         lab.await_whole();
+        hold(SETTLE);
         by_hand.make(node, round);
         // Its syncs would share the journal of only one of the two file systems.
         lab.node(node).run("pkill -STOP -x records");
@@ -149,23 +161,25 @@ pub fn measure(storages: Storages, times: usize, crowd: usize) -> Result<Figure>
         eprintln!("cut {}: receipt after {fenced:.2?}, written after {:.2?}; by hand {taken:.2?}", round + 1, back[0]);
         lab.boot(node);
     }
-    let node = lab.node_of("writer");
-    for name in (1..crowd).map(|number| format!("writer-{number}")) {
+    check_records(&lab, &writers)?;
+    lab.ctl("container delete writer --wait");
+
+    let writers: Vec<String> = (1..=crowd).map(|number| format!("writer-{number}")).collect();
+    for name in &writers {
         // Twenty writers at the usual rate would be more than one emulated processor can do.
-        lab.run_records(&name, OWN, &format!("--preferred-owner {node} --cpu 100m -- /bin/records {name} /data 60"));
-        writers.push(name);
+        let rest = format!("--preferred-owner {} --cpu 500m -- /bin/records {name} /data 60", NODES[0]);
+        lab.run_records(name, OWN, &rest);
     }
     for round in 1..=times {
-        let node = lab.node_of("writer");
+        let node = lab.node_of(writers.first().context("give at least one container")?);
         await_two_copies(&lab, &writers);
+        hold(SETTLE);
         let back = cut(&lab, node, &writers)?.1.into_iter().max().context("there is a writer")?;
         eprintln!("cut {round} of {crowd} containers: the last has written after {back:.2?}");
         last.add(back);
         lab.boot(node);
     }
-    await_two_copies(&lab, &writers);
-    let faults: Vec<String> = writers.iter().flat_map(|writer| lab.faults_of_volume(writer)).collect();
-    ensure!(faults.is_empty(), "{}", faults.join("; "));
+    check_records(&lab, &writers)?;
 
     let [failover, receipt, steps, writes, bare_writes, last] =
         [failover, receipt, steps, writes, bare_writes, last].map(|mut sample| sample.quantile_ms(0.5) / 1_000.0);
