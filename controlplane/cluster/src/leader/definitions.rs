@@ -29,8 +29,8 @@ pub(super) struct Definitions {
     /// What the last comparison has left to write, or without a hash to remove.
     due: BTreeMap<StorageLocation, BTreeMap<ContainerId, Option<u128>>>,
     next_comparison: WallTime,
-    /// The nodes that have connected to this leader, and so take no more orders from an earlier one.
-    connected: BTreeSet<NodeId>,
+    /// The nodes that have been up since this leader began, but have not connected to it.
+    awaited: Option<BTreeSet<NodeId>>,
 }
 
 impl Loop for Definitions {
@@ -45,8 +45,8 @@ impl Loop for Definitions {
     fn step(&mut self, turn: &mut Turn<'_>) {
         if turn.is_due(self.next_comparison) {
             self.next_comparison = turn.now + by_size(EVERY, turn.state);
-            self.note_connections(turn);
-            self.compare(turn.state);
+            let awaited = self.count_awaited(turn);
+            self.compare(turn.state, awaited);
         }
         let mut running = turn.running().count();
         for (place @ (storage, home), due) in self.due.iter().filter(|(_, due)| !due.is_empty()) {
@@ -82,25 +82,19 @@ impl Loop for Definitions {
 }
 
 impl Definitions {
-    /// An earlier leader that stood still can overwrite a definition through a node that is still connected to it. So
-    /// shared storages get theirs again after the first connection of each node.
-    fn note_connections(&mut self, turn: &mut Turn<'_>) {
-        let known = self.connected.len();
-        for node in turn.state.nodes().filter(|node| node.up().is_some()) {
-            if turn.seen.is_connected(node.id) {
-                self.connected.insert(node.id);
-            } else if !self.connected.contains(&node.id) {
-                turn.again_in(EVERY * 5);
-            }
+    /// An earlier leader that stood still can overwrite a definition through a node that is still connected to it. That
+    /// ends when the node connects to this leader or goes down, so shared storages then get their definitions again.
+    fn count_awaited(&mut self, turn: &mut Turn<'_>) -> usize {
+        let awaited = self.awaited.get_or_insert_with(|| turn.state.nodes().map(|node| node.id).collect());
+        let is_up = |node: NodeId| turn.state.node(node).is_some_and(|node| node.up().is_some());
+        awaited.retain(|node| is_up(*node) && !turn.seen.is_connected(*node));
+        if !awaited.is_empty() {
+            turn.again_in(EVERY * 5);
         }
-        if self.connected.len() > known {
-            let shared = self.written.iter_mut().filter(|((_, (_, home)), _)| home.is_none());
-            // The entries stay, because they also tell what to remove when a container is deleted.
-            shared.for_each(|(_, hash)| *hash = 0);
-        }
+        awaited.len()
     }
 
-    fn compare(&mut self, state: &State) {
+    fn compare(&mut self, state: &State, awaited: usize) {
         self.due.clear();
         let is_gone = |id: &ContainerId| state.container(*id).is_none_or(|it| it.desired == Desired::Deleted);
         let is_there = |(storage, node): &StorageLocation| {
@@ -109,7 +103,8 @@ impl Definitions {
         self.written.retain(|(_, place), _| is_there(place));
         for container in state.containers() {
             for (place, born) in places(state, container) {
-                let (key, hash) = ((container.id, place), hash(state, container) ^ u128::from(born));
+                let round = if place.1.is_none() { awaited as u64 } else { born };
+                let (key, hash) = ((container.id, place), hash(state, container) ^ u128::from(round));
                 if self.written.get(&key) != Some(&hash) {
                     self.due.entry(key.1).or_default().insert(container.id, Some(hash));
                 }
@@ -161,4 +156,86 @@ fn writer(turn: &Turn<'_>, (storage, home): &StorageLocation) -> Option<NodeId> 
         report.is_some_and(|it| it.storages.get(storage).is_none_or(|found| found.is_usable()))
             && turn.seen.is_connected(*node)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::super::{Loops, Observations, Order, Reply, Ticket};
+    use super::*;
+    use crate::test_cluster::{TestCluster, spec};
+    use crate::{Alarm, MemberId, NodeReport};
+
+    const LATE: NodeId = NodeId(3);
+
+    /// All nodes are connected, but for this one.
+    struct Without(Option<NodeId>);
+
+    impl Observations for Without {
+        fn leader(&self) -> MemberId {
+            MemberId(1)
+        }
+        fn lag(&self, _: MemberId) -> Option<u64> {
+            Some(0)
+        }
+        fn wants_to_vote(&self, _: MemberId) -> bool {
+            true
+        }
+        fn is_being_removed(&self, _: MemberId) -> bool {
+            false
+        }
+        fn all_read(&self, _: &State, _: u32) -> bool {
+            true
+        }
+        fn is_connected(&self, node: NodeId) -> bool {
+            self.0 != Some(node)
+        }
+        fn is_suspect(&self, _: NodeId) -> bool {
+            false
+        }
+        fn alarms(&self, _: &State) -> Vec<Alarm> {
+            Vec::new()
+        }
+    }
+
+    /// Runs the loops for half a minute, and returns the writes of definitions that they have begun.
+    fn writes(story: &mut TestCluster, loops: &mut Loops, absent: Option<NodeId>) -> Vec<Ticket> {
+        let mut tickets = Vec::new();
+        for _ in 0..30 {
+            for order in loops.step(&story.state, &Without(absent), story.now) {
+                if let Order::Start(ticket, Task::WriteDefinitions { .. }) = order {
+                    tickets.push(ticket);
+                }
+            }
+            story.pass(Span::seconds(1));
+        }
+        tickets
+    }
+
+    #[test]
+    fn definitions_are_written_once_more_when_a_late_node_connects_or_goes_down() {
+        for (goes_down, is_under_way) in [(false, false), (false, true), (true, false)] {
+            let (mut story, mut loops, node) = (TestCluster::with_nodes(2), Loops::default(), NodeId(1));
+            let report = Arc::new(NodeReport { feature_level: BACKUPS, ..NodeReport::default() });
+            story.done(Command::ReportNode { node, incarnation: story.incarnation(node), report });
+            story.run(spec("web"));
+            let finish = |story: &TestCluster, loops: &mut Loops, tickets: Vec<Ticket>| {
+                let [ticket] = tickets.try_into().expect("exactly one write");
+                loops.finish(ticket, &Ok(Reply::Done), &story.state, story.now);
+            };
+            let first = writes(&mut story, &mut loops, Some(LATE));
+            if is_under_way {
+                assert_eq!(writes(&mut story, &mut loops, None), []);
+            }
+            finish(&story, &mut loops, first);
+            if goes_down {
+                story.lose(LATE);
+            }
+            let absent = goes_down.then_some(LATE);
+            let second = writes(&mut story, &mut loops, absent);
+            finish(&story, &mut loops, second);
+            assert_eq!(writes(&mut story, &mut loops, absent), []);
+        }
+    }
 }
