@@ -19,7 +19,7 @@ permissions:
 
 env:
   # Warnings fail the group `lints`, and each new compiler brings some.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 
 defaults:
   run:
@@ -56,7 +56,7 @@ jobs:
     runs-on: ubuntu-24.04
     # The labs need root on Debian, with cgroups and loop devices. Use only runners that are thrown away after a job.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --init --privileged --cgroupns=host
       # Overlays cannot lie on the container's own overlay.
       volumes: ['/dev:/dev', '/tmp']
@@ -70,7 +70,7 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -131,7 +131,7 @@ pub fn apply(plan: &RecoveryPlan, digest: &str) -> Result<PathBuf, RecoveryError
         let (last, commit) = end_of(reading);
         let same = reading.member.0 == read.member
             && (last.term, last.index, commit) == (read.last_term, read.last_index, read.committed);
-        same.then_some(()).ok_or_else(changed)?;
+        same.ok_or_else(changed)?;
     }
     let place = stopped.iter().position(|open| open.reading.member.0 == plan.survivor);
     let survivor = stopped.swap_remove(place.ok_or_else(|| RecoveryError::Changed(format!("m{}", plan.survivor)))?);

@@ -315,7 +315,7 @@ mod tests {
         let unreachable = Failure::Unreachable {
             servers: "a:1".into(),
             within: std::time::Duration::from_secs(1),
-            last: Problem::new(Code::Unavailable, "unreachable", "nobody"),
+            last: Problem::new(Code::Unavailable, "unreachable", "nobody").into(),
             uncertain: Some("id/0".into()),
         };
         let unreachable = of(unreachable.into());

@@ -22,7 +22,7 @@ impl IdentityFile {
     pub fn prepare(path: &Path) -> Result<IdentityFile> {
         let partial = path.with_extension("partial");
         let what = || format!("write the identity to {}", path.display());
-        if let Some(folder) = path.parent().filter(|it| !it.as_os_str().is_empty()) {
+        if let Some(folder) = path.parent().filter(|it| !it.is_empty()) {
             fs::create_dir_all(folder).with_context(what)?;
         }
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial);

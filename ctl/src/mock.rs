@@ -1,7 +1,5 @@
 //! A cluster member for tests: answers every gRPC call with the result of a closure.
 
-use std::convert::Infallible;
-
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, Request, Response};
 use http_body::Frame;
@@ -25,7 +23,7 @@ pub async fn member(
         let mut trailers = HeaderMap::new();
         end.err().unwrap_or_else(|| Status::ok("")).add_header(&mut trailers).expect("a status fits");
         let frames = replies.into_iter().map(|reply| Frame::data(framed(&reply)));
-        let frames: Vec<Result<Frame<Bytes>, Infallible>> = frames.chain([Frame::trailers(trailers)]).map(Ok).collect();
+        let frames: Vec<Result<Frame<Bytes>, !>> = frames.chain([Frame::trailers(trailers)]).map(Ok).collect();
         let body = Body::new(StreamBody::new(tokio_stream::iter(frames)));
         Response::builder().header("content-type", "application/grpc").body(body).expect("it has its parts")
     };

@@ -205,7 +205,7 @@ fn key(text: &str) -> String {
 
 /// Returns the word for a value of an enum without its prefix: `up` for `NODE_HEALTH_UP` and `NODE_HEALTH_`.
 pub fn word(name: &str, prefix: &str) -> String {
-    name.strip_prefix(prefix).unwrap_or(name).to_ascii_lowercase().replace('_', "-")
+    name.trim_prefix(prefix).to_ascii_lowercase().replace('_', "-")
 }
 
 /// Returns `text` as one word of a POSIX shell, in quotes if it needs them.

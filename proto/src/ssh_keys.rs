@@ -6,7 +6,7 @@ use ssh_key::PublicKey;
 /// Beginnings of the names of key types.
 const TYPES: [&str; 3] = ["ssh-", "ecdsa-", "sk-"];
 /// OpenSSH refuses smaller RSA keys.
-const RSA_BITS_MIN: usize = 1_024;
+const RSA_BITS_MIN: u32 = 1_024;
 
 /// Returns the line with spaces in place of tabs between its fields, or why sshd could not use it. Options before the key
 /// are not checked.
@@ -24,10 +24,10 @@ pub fn checked(line: &str) -> Result<String, String> {
     if !is_type(kind) {
         return Err("is not a public key, such as \"ssh-ed25519 AAAA… name\"".to_owned());
     }
-    let key = PublicKey::from_openssh(&format!("{kind} {data}"))
-        .map_err(|_| "is cut off, damaged or of another type than it says; copy the whole line of the .pub file")?;
-    let modulus = key.key_data().rsa().map(|rsa| rsa.n.as_positive_bytes().unwrap_or_default());
-    if modulus.is_some_and(|bytes| bytes.len() * 8 < RSA_BITS_MIN) {
+    // The library also reads a certificate under the type of its key.
+    let key = PublicKey::from_openssh(&format!("{kind} {data}")).ok().filter(|key| !key.key_data().is_certificate());
+    let key = key.ok_or("is cut off, damaged or of another type than it says; copy the whole line of the .pub file")?;
+    if key.key_data().rsa().is_some_and(|rsa| rsa.key_size() < RSA_BITS_MIN) {
         return Err(format!("is an RSA key of fewer than {RSA_BITS_MIN} bits; `ssh-keygen` creates a new one"));
     }
     if !line.contains('\t') {
@@ -70,6 +70,13 @@ mod tests {
     const ED25519: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIC9XJ1XqKgrjJ8v6OLOGYczBYGcZ+3GNReEN0bhlTzeQ";
     const ECDSA: &str = "ecdsa-sha2-nistp256 AAAAE2VjZHNhLXNoYTItbmlzdHAyNTYAAAAIbmlzdHAyNTYAAABBBKLYUBKIlXUCP0ycRg\
         FSEbt2tkzi5KSfSD2YZNG8ns2hP5dT6v3+ESFSSiOmo6nH+6nrVNwu9q7R1PNoInsn9NA=";
+    const CERTIFICATE: &str = "ssh-ed25519 \
+        AAAAIHNzaC1lZDI1NTE5LWNlcnQtdjAxQG9wZW5zc2guY29tAAAAIKUvypW4Se68f2npqs+bnczUOSKFmv9VHvN8B3/yh1Qe\
+        AAAAIBEe71HRMIb6NzT3nWfSRdfWl9rfkyERojW+YAqLPS6bAAAAAAAAAAAAAAABAAAAAXgAAAAAAAAAAAAAAAD/////////\
+        /wAAAAAAAACCAAAAFXBlcm1pdC1YMTEtZm9yd2FyZGluZwAAAAAAAAAXcGVybWl0LWFnZW50LWZvcndhcmRpbmcAAAAAAAAA\
+        FnBlcm1pdC1wb3J0LWZvcndhcmRpbmcAAAAAAAAACnBlcm1pdC1wdHkAAAAAAAAADnBlcm1pdC11c2VyLXJjAAAAAAAAAAAA\
+        AAAzAAAAC3NzaC1lZDI1NTE5AAAAIBEe71HRMIb6NzT3nWfSRdfWl9rfkyERojW+YAqLPS6bAAAAUwAAAAtzc2gtZWQyNTUx\
+        OQAAAEB2ujcQCrrJYQEkHsjEjzTQfBJSrZo5rDs+AibUpfPLuEabK2VOjxoQ0EJrUVlCC7iiIIS9rLx04jPwcAQV/6cB";
     const RSA: &str = "ssh-rsa AAAAB3NzaC1yc2EAAAADAQABAAAAgQCxzJ7u1XwuJie6AGU3ffdSYD5unbLZBlq7Cpfi25538ksWyhvUEJ\
         PYK1cy2j2j+gMKsLTSVt4dmNpLGTjScJXTRqFGUM0b7FEWOHr8jiRPX2WF+RIGuGj3vUlmTrLlCgoh9ADDY1Rjm/3Z\
         81gQfy98at4LOavSi/8yzKe7h79NyQ==";
@@ -90,6 +97,7 @@ mod tests {
             ("ssh-ed25519 AAAA… you", "cut off"),
             ("ssh-ed25519", "cut off"),
             (&ED25519.replace("ssh-ed25519", "ssh-rsa"), "another type"),
+            (CERTIFICATE, "another type"),
             (&ED25519.replace(' ', "\u{a0}"), "non-breaking"),
             (&ED25519["ssh-ed25519 ".len()..], "not a public key"),
             ("ssh-rsa AAAAB3NzaC1yc2EAAAABAwAAAAF/", "1024 bits"),

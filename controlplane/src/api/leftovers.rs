@@ -58,7 +58,7 @@ pub async fn discard(
         let (there, all) = place.survey(&active).await?;
         let mut leftovers = Vec::new();
         if !containers.is_empty() {
-            let node = Some(there.nodes[0].id).filter(|_| place.nodes.len() == 1);
+            let node = (place.nodes.len() == 1).then_some(there.nodes[0].id);
             place.note_discard(&active, node, &containers).await?;
             let (_, found) = there.ask(&active, What::DiscardAreas, Owner::Container, containers).await?;
             leftovers.extend(found.into_iter().map(|it| v1::Leftover {

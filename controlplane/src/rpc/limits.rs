@@ -2,7 +2,6 @@
 //! refused as `overloaded` or `rate-limited` before their body is read; streams are read more slowly. There are no
 //! locks: a call costs two atomic operations.
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
@@ -109,14 +108,14 @@ pub fn client_of(extensions: &Extensions) -> Option<IpAddr> {
 
 impl<S> Service<Request<Body>> for Limited<S>
 where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+    S: Service<Request<Body>, Response = Response<Body>, Error = !>,
     S::Future: Unpin,
 {
     type Response = Response<Body>;
-    type Error = Infallible;
+    type Error = !;
     type Future = Guarded<S::Future>;
 
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), !>> {
         self.inner.poll_ready(cx)
     }
 
@@ -137,7 +136,7 @@ pub enum Guarded<F> {
     Refused(Option<Response<Body>>),
 }
 
-impl<F: Future<Output = Result<Response<Body>, Infallible>> + Unpin> Future for Guarded<F> {
+impl<F: Future<Output = Result<Response<Body>, !>> + Unpin> Future for Guarded<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
@@ -284,15 +283,14 @@ impl Pace {
     fn step(&self, now: u64, amount: u64) -> Result<(), Duration> {
         let room = now.saturating_add(SECOND.max(amount));
         let fill = |empty_at: u64| Some(empty_at.max(now).saturating_add(amount)).filter(|filled| *filled <= room);
-        let poured = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fill);
+        let poured = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, fill);
         poured.map(drop).map_err(|empty_at| Duration::from_nanos((empty_at + amount).saturating_sub(room)))
     }
 
     /// Adds `amount` in any case. Returns how long the bucket is over its capacity, if it is.
     fn charge(&self, now: u64, amount: u64) -> Option<Duration> {
         let fill = |empty_at: u64| Some(empty_at.max(now).saturating_add(amount));
-        let before =
-            self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fill).unwrap_or_else(|empty_at| empty_at);
+        let before = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, fill).unwrap_or_else(|empty_at| empty_at);
         let over = (before.max(now) + amount).saturating_sub(now.saturating_add(SECOND));
         (over > 0).then(|| Duration::from_nanos(over))
     }

@@ -328,11 +328,8 @@ impl Shared {
         let mut pause = PAUSE;
         let mut said = false;
         let connector = self.credentials.encryption.connector().apart();
-        for turn in 0.. {
-            let error = match self.speak((peer, turn), kind, &mut messages, &up, &connector).await {
-                Ok(never) => match never {},
-                Err(error) => error,
-            };
+        for turn in 0..=usize::MAX {
+            let Err(error) = self.speak((peer, turn), kind, &mut messages, &up, &connector).await;
             let was_up = up.swap(false, Ordering::AcqRel);
             while messages.try_recv().is_ok() {}
             if kind == Kind::Raft {
@@ -355,7 +352,7 @@ impl Shared {
         messages: &mut mpsc::Receiver<wire::PeerMessage>,
         up: &AtomicBool,
         connector: &Connector,
-    ) -> Result<std::convert::Infallible, LinkError> {
+    ) -> Result<!, LinkError> {
         let (client, address) = self.connect(peer, turn, connector).await?;
         // Read this before anything is acknowledged on this stream: later values can only be higher.
         let durable = self.handle.durable().await.ok_or(LinkError::Ending)?;

@@ -22,7 +22,7 @@ pub(super) fn create_folder(path: &Path) -> Result<(), StoreError> {
     if exists(path)? {
         return Ok(());
     }
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let parent = path.parent().filter(|parent| !parent.is_empty());
     if let Some(parent) = parent {
         create_folder(parent)?;
     }

@@ -97,7 +97,7 @@ pub enum Failure {
     Unreachable {
         servers: String,
         within: Duration,
-        last: Problem,
+        last: Box<Problem>,
         /// Request id of a change that was sent and may have taken effect.
         uncertain: Option<String>,
     },
@@ -356,7 +356,7 @@ impl Client {
                     Repeat::Safe(id) | Repeat::Slow(id) => id.filter(|_| uncertain),
                     Repeat::Never => None,
                 };
-                return Err(Failure::Unreachable { servers, within: self.within, last, uncertain });
+                return Err(Failure::Unreachable { servers, within: self.within, last: Box::new(last), uncertain });
             }
             let pause = last.retry_after.unwrap_or(PAUSE).min(self.within.saturating_sub(began.elapsed()));
             tokio::time::sleep(pause).await;

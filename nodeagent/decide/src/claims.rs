@@ -219,7 +219,6 @@ fn u128_at(page: &[u8], offset: usize) -> Option<u128> {
 #[cfg(test)]
 mod tests {
     use std::cell::RefCell;
-    use std::convert::Infallible;
 
     use super::*;
 
@@ -231,22 +230,22 @@ mod tests {
     }
 
     impl Medium for Forgetful {
-        type Error = Infallible;
+        type Error = !;
 
-        fn read(&self, bytes: &mut [u8], at: u64) -> Result<(), Infallible> {
+        fn read(&self, bytes: &mut [u8], at: u64) -> Result<(), !> {
             let at = at as usize;
             bytes.copy_from_slice(&self.bytes.borrow()[at..at + bytes.len()]);
             Ok(())
         }
 
-        fn write(&self, bytes: &[u8], at: u64) -> Result<(), Infallible> {
+        fn write(&self, bytes: &[u8], at: u64) -> Result<(), !> {
             let kept = if at == self.slot * SLOT_BYTES as u64 { self.keeps } else { bytes.len() };
             let at = at as usize;
             self.bytes.borrow_mut()[at..at + kept].copy_from_slice(&bytes[..kept]);
             Ok(())
         }
 
-        fn sync(&self) -> Result<(), Infallible> {
+        fn sync(&self) -> Result<(), !> {
             Ok(())
         }
     }

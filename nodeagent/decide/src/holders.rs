@@ -143,7 +143,6 @@ pub fn pass_on<R: Register>(register: &R, address: &str, old_turn: u64, turn: u6
 #[cfg(test)]
 mod tests {
     use std::cell::{Cell, RefCell};
-    use std::convert::Infallible;
 
     use super::*;
 
@@ -173,15 +172,15 @@ mod tests {
     }
 
     impl Register for Node<'_> {
-        type Error = Infallible;
+        type Error = !;
         type Device = String;
 
-        fn add(&self, key: &str) -> Result<(), Infallible> {
+        fn add(&self, key: &str) -> Result<(), !> {
             self.call().keys.borrow_mut().insert(key.to_owned());
             Ok(())
         }
 
-        fn keys(&self) -> Result<Vec<String>, Infallible> {
+        fn keys(&self) -> Result<Vec<String>, !> {
             Ok(self.call().keys.borrow().iter().cloned().collect())
         }
 
@@ -189,17 +188,17 @@ mod tests {
             self.call().keys.borrow_mut().retain(|key| !keys.contains(key));
         }
 
-        fn blocklist(&self, address: &str) -> Result<(), Infallible> {
+        fn blocklist(&self, address: &str) -> Result<(), !> {
             self.call().writers.borrow_mut().remove(address);
             Ok(())
         }
 
-        fn create(&self) -> Result<(), Infallible> {
+        fn create(&self) -> Result<(), !> {
             self.call().images_made.update(|count| count + 1);
             Ok(())
         }
 
-        fn map(&self) -> Result<(String, String), Infallible> {
+        fn map(&self) -> Result<(String, String), !> {
             self.call().clients.update(|count| count + 1);
             let address = format!("client-{}", self.ceph.clients.get());
             self.ceph.writers.borrow_mut().insert(address.clone());

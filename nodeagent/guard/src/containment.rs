@@ -107,7 +107,7 @@ fn is_contained(run_dir: &Path, incarnation: u64, branch: &Path) -> bool {
         (note.incarnation, note.policy) == (incarnation, Policy::Stop) || note.policy == Policy::Pause
     });
     let is_harmless = |group: String| {
-        let leaf = group.strip_suffix(cgroup::START).unwrap_or(&group);
+        let leaf = group.trim_suffix(cgroup::START);
         let is_empty = || cgroup::Branch::open(&branch.join(&group)).is_ok_and(|group| group.is_empty());
         match notes.iter().find(|(noted, _)| noted == leaf).map(|(_, note)| note.writes) {
             Some(Writes::Fenced) => true,

@@ -175,8 +175,8 @@ impl LogPipe {
     /// later.
     pub(crate) fn note(&self, note: Note) -> bool {
         let mut bytes = [0u8; 32];
-        for (place, word) in bytes.chunks_exact_mut(8).zip(note.words()) {
-            place.copy_from_slice(&word.to_le_bytes());
+        for (place, word) in bytes.as_chunks_mut().0.iter_mut().zip(note.words()) {
+            *place = word.to_le_bytes();
         }
         self.pipe.as_ref().is_some_and(|pipe| matches!(rustix::io::write(pipe, &bytes), Ok(32)))
     }
@@ -208,8 +208,8 @@ fn log_pipe(slot: &Slot, state_dir: &Path, mut notes: fs::File) {
                 return;
             }
             let mut words = [0u64; 4];
-            for (word, place) in words.iter_mut().zip(bytes.chunks_exact(8)) {
-                *word = u64::from_le_bytes(place.try_into().expect("chunks of eight"));
+            for (word, place) in words.iter_mut().zip(bytes.as_chunks().0) {
+                *word = u64::from_le_bytes(*place);
             }
             let Some(note) = Note::from_words(words) else { continue };
             let line = match note {

@@ -71,7 +71,7 @@ pub fn incarnations(run_dir: &Path, policy: Policy) -> io::Result<Vec<u64>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(run_dir)? {
         let name = entry?.file_name();
-        let number = name.to_str().and_then(|name| name.strip_prefix(&prefix)?.strip_suffix(".sock"));
+        let number = name.to_str().and_then(|name| name.strip_circumfix(&prefix, ".sock"));
         found.extend(number.and_then(|number| number.parse::<u64>().ok()));
     }
     found.sort_unstable();

@@ -97,7 +97,7 @@ impl Containers {
         for group in fs::read_dir(&work).step("list their cgroups")? {
             let group = group.step("list their cgroups")?;
             let name = group.file_name().to_string_lossy().into_owned();
-            let leaf = name.strip_suffix(cgroup::START).unwrap_or(&name);
+            let leaf = name.trim_suffix(cgroup::START);
             if group.path().is_dir() && !spared.contains(leaf) {
                 match fs::write(group.path().join("cgroup.kill"), "1") {
                     Err(error) if group.path().exists() => return Err(error).step(format_args!("kill {name}"))?,

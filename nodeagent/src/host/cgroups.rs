@@ -39,7 +39,7 @@ impl Hierarchies {
     /// Folder of the group at `path` in the hierarchy that has `controller`, named as in version 1.
     pub fn group(&self, controller: &str, path: &Path) -> Option<PathBuf> {
         let mount = self.controllers.get(controller).or(self.unified.as_ref())?;
-        Some(mount.join(path.strip_prefix("/").unwrap_or(path)))
+        Some(mount.join(path.trim_prefix("/")))
     }
 
     /// Number of processes of the group at `path` that the kernel has killed for want of memory.
@@ -87,7 +87,7 @@ impl Hierarchies {
     /// Usage of the group at `path`, and its first process. `None` if no hierarchy has such a group. `with_processes` adds
     /// its processes.
     pub fn usage(&self, path: &Path, with_processes: bool) -> Option<(wire::ContainerUsage, Option<u32>)> {
-        let below = |mount: &Path| mount.join(path.strip_prefix("/").unwrap_or(path));
+        let below = |mount: &Path| mount.join(path.trim_prefix("/"));
         let unified = self.unified.as_deref().map(below).unwrap_or_default();
         let counted = |controller: &&str| self.controllers.get(*controller).map(|mount| below(mount));
         let is_there = |group: &PathBuf| group.is_dir();
@@ -246,7 +246,7 @@ fn process(pid: u32) -> Option<wire::ProcessUsage> {
     let read = |file: &str| fs::read(format!("/proc/{pid}/{file}")).ok();
     let stat = Stat::of(pid)?;
     let words = read("cmdline").unwrap_or_default();
-    let words = String::from_utf8_lossy(words.strip_suffix(b"\0").unwrap_or(&words)).replace('\0', " ");
+    let words = String::from_utf8_lossy(words.trim_suffix(b"\0")).replace('\0', " ");
     let status = String::from_utf8_lossy(&read("status")?).into_owned();
     let inside =
         status.lines().find_map(|line| line.strip_prefix("NSpid:")?.split_whitespace().next_back()?.parse().ok());

@@ -27,7 +27,7 @@ pub(crate) fn output(child: Child, limit: Duration) -> io::Result<Output> {
 /// Returns the last line of a program's output that is not empty, without the name of this program before it.
 pub(crate) fn last_line(output: &str) -> Option<&str> {
     let line = output.lines().map(str::trim).rfind(|line| !line.is_empty())?;
-    Some(line.strip_prefix("quorate-agent: ").unwrap_or(line))
+    Some(line.trim_prefix("quorate-agent: "))
 }
 
 #[cfg(test)]

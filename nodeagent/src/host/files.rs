@@ -20,7 +20,7 @@ pub(crate) fn make_folder(path: &Path, mode: u32) -> io::Result<()> {
     match make() {
         // The second try is the last: /proc, and a folder that was removed, give this error although the parent is there.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).ok_or(error)?;
+            let parent = path.parent().filter(|parent| !parent.is_empty()).ok_or(error)?;
             make_folder(parent, mode).and_then(|()| make())
         }
         made => made,

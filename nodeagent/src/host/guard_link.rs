@@ -119,7 +119,7 @@ impl GuardLink {
             OnQuorumLoss::Pause => self.slot.pause_init()?.0,
             policy => self.slot.incarnation(incarnation.0)?.init_pid[guard_policy(policy) as usize],
         };
-        (init != 0).then(|| Path::new(&format!("/proc/{init}/root")).join(path.strip_prefix("/").unwrap_or(path)))
+        (init != 0).then(|| Path::new(&format!("/proc/{init}/root")).join(path.trim_prefix("/")))
     }
 
     /// Returns the root folder as the containers of the newest incarnation get their mounts from it. A namespace of

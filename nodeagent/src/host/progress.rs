@@ -100,7 +100,7 @@ fn read(note: fs::DirEntry) -> Option<((ContainerId, cluster::Epoch), bool, Stri
         let _ = fs::remove_file(&path);
     }
     let key = key_of(path.file_stem()?.to_str()?.split('+').next()?)?;
-    Some((key, is_repair, fs::read_to_string(&path).ok()?)).filter(|_| is_repair || age > LONG)
+    (is_repair || age > LONG).then_some((key, is_repair, fs::read_to_string(&path).ok()?))
 }
 
 #[cfg(test)]

@@ -204,17 +204,11 @@ impl Conversation {
     /// end. Drops `turn` with the first answer.
     async fn hold(&mut self, turn: Option<MutexGuard<'_, ()>>) -> (u64, LinkError) {
         let mut answers = 0;
-        match self.converse(&mut answers, turn).await {
-            Err(error) => (answers, error),
-            Ok(never) => match never {},
-        }
+        let Err(error) = self.converse(&mut answers, turn).await;
+        (answers, error)
     }
 
-    async fn converse(
-        &mut self,
-        answers: &mut u64,
-        turn: Option<MutexGuard<'_, ()>>,
-    ) -> Result<std::convert::Infallible, LinkError> {
+    async fn converse(&mut self, answers: &mut u64, turn: Option<MutexGuard<'_, ()>>) -> Result<!, LinkError> {
         let address = self.address.clone();
         let endpoint =
             endpoint(&address)?.initial_stream_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);

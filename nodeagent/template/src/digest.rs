@@ -29,6 +29,12 @@ impl Digest {
     }
 }
 
+impl From<Sha256> for Digest {
+    fn from(hash: Sha256) -> Digest {
+        Digest(hash.finalize().into())
+    }
+}
+
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "sha256:{}", self.hex())
@@ -70,7 +76,7 @@ impl<R> Hashing<R> {
     }
 
     pub fn seen(&self) -> (Digest, u64) {
-        (Digest(self.hash.clone().finalize().into()), self.bytes)
+        (self.hash.clone().into(), self.bytes)
     }
 }
 

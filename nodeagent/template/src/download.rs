@@ -66,6 +66,7 @@ impl Download<'_> {
     ) -> Result<(), ImportError> {
         let failed = |error: reqwest::Error| self.failed(error.without_url());
         // Fails if a provider is installed already, which serves as well.
+        #[expect(deprecated, reason = "see rustls in Cargo.toml")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let client = reqwest::Client::builder().user_agent(concat!("quorate/", env!("CARGO_PKG_VERSION")));
         let client =

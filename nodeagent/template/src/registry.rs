@@ -81,6 +81,7 @@ pub fn fetch(
     known: &dyn Fn(&Digest) -> bool,
 ) -> Result<(), ImportError> {
     // Fails if a provider is installed already, which serves as well.
+    #[expect(deprecated, reason = "see rustls in Cargo.toml")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let protocol = if reference.plain { ClientProtocol::Http } else { ClientProtocol::Https };
     let config = ClientConfig {

@@ -167,7 +167,7 @@ impl Writing<'_, '_> {
                 self.meter.go_on().map_err(Wrong::Import)?;
             }
         }
-        Ok(format!("sparse:{:x}", hash.finalize()))
+        Ok(format!("sparse:{}", Digest::from(hash).hex()))
     }
 
     fn hash_all(&mut self, file: File, size: u64) -> Result<String, Wrong> {

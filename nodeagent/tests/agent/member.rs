@@ -306,7 +306,7 @@ type Sent<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 fn check(hello: &wire::AgentHello) -> Result<(), wire::Refused> {
     let right = hello.cluster == CLUSTER.to_be_bytes()[..] && hello.node == NODE && hello.secret == SECRET;
     let refused = || wire::Refused { reason: "wrong-secret".into(), text: "who are you?".into() };
-    right.then_some(()).ok_or_else(refused)
+    right.ok_or_else(refused)
 }
 
 #[tonic::async_trait]

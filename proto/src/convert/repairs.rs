@@ -36,7 +36,7 @@ same_oneof! {
 
 /// Returns the container with that name, or else with that id, that was deleted last.
 pub fn deleted<'s>(state: &'s State, text: &str) -> Option<&'s Arc<DeletedContainer>> {
-    let id = text.strip_prefix('@').unwrap_or(text).strip_prefix('c').and_then(|digits| digits.parse().ok());
+    let id = text.trim_prefix('@').strip_prefix('c').and_then(|digits| digits.parse().ok());
     let named = state.deleted().values().filter(|it| it.container.spec.name.as_str() == text);
     named.max_by_key(|it| it.revision).or_else(|| state.deleted().get(&ContainerId(id?)))
 }

@@ -11,7 +11,7 @@ const RTMAX: u32 = 64;
 pub fn number(text: &str) -> Result<u32> {
     let name = text.trim().to_uppercase();
     let offset = |text: &str| if text.is_empty() { Some(0) } else { text.parse::<i32>().ok() };
-    let number = match name.strip_prefix("SIG").unwrap_or(&name) {
+    let number = match name.trim_prefix("SIG") {
         _ if name.is_empty() => Some(0),
         name if let Some(rest) = name.strip_prefix("RTMIN") => offset(rest).and_then(|it| RTMIN.checked_add_signed(it)),
         name if let Some(rest) = name.strip_prefix("RTMAX") => offset(rest).and_then(|it| RTMAX.checked_add_signed(it)),

@@ -51,7 +51,7 @@ pub fn words(choices: &EnumDescriptor) -> impl Iterator<Item = (String, String)>
     let prefix = nothing.trim_end_matches("UNSPECIFIED").to_owned();
     let named = choices.values().filter(|value| value.number() != 0).map(|value| value.name().to_owned());
     named
-        .map(move |name| (name.clone(), name.strip_prefix(&prefix).unwrap_or(&name).to_lowercase().replace('_', "-")))
+        .map(move |name| (name.clone(), name.trim_prefix(&prefix).to_lowercase().replace('_', "-")))
         .collect::<Vec<_>>()
         .into_iter()
 }

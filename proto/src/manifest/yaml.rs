@@ -290,6 +290,14 @@ mod tests {
         documents.iter().map(text).collect::<Vec<_>>().join(" / ")
     }
 
+    /// Releases took these. saphyr-parser 0.6 refuses them.
+    #[test]
+    fn some_files_beyond_the_standard_are_read() {
+        assert_eq!(read("a: &r 1\n---\nb: *r\n"), "{a@1=1} / {b@3=1}");
+        assert_eq!(read("[sh, >x]"), "[sh >x]");
+        assert_eq!(read("a: 1 # \u{1b}[31m\n"), "{a@1=1}");
+    }
+
     #[test]
     fn scalars_stay_as_they_were_written_and_keys_know_their_lines() {
         assert_eq!(read("a: 1.10\nb:\n  - no\n  - \"x\"\na: ~\n"), "{a@1=1.10 b@2=[no \"x\"] a@5=~}");

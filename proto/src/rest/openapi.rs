@@ -288,10 +288,8 @@ fn comment(file: &prost_types::FileDescriptorProto, path: &[i32]) -> String {
         let own = location.leading_comments.clone().unwrap_or_default();
         Some(if own.is_empty() && path == [12] { detached } else { own }).filter(|text| !text.trim().is_empty())
     });
-    text.map(|text| {
-        text.lines().map(|line| line.strip_prefix(' ').unwrap_or(line).trim_end()).collect::<Vec<_>>().join("\n")
-    })
-    .unwrap_or_default()
-    .trim()
-    .to_owned()
+    text.map(|text| text.lines().map(|line| line.trim_prefix(' ').trim_end()).collect::<Vec<_>>().join("\n"))
+        .unwrap_or_default()
+        .trim()
+        .to_owned()
 }

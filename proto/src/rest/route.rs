@@ -147,7 +147,7 @@ impl Route {
 
 impl Segment {
     fn of(text: &str) -> Segment {
-        match text.strip_prefix('{').and_then(|text| text.strip_suffix('}')) {
+        match text.strip_circumfix('{', '}') {
             Some(field) => Segment::Field(field.to_owned()),
             None => Segment::Literal(text.to_owned()),
         }

@@ -214,7 +214,7 @@ pub fn is_certifiable(name: &str) -> bool {
 
 /// Whether `name` can be a host name (RFC 1123, 2.1), perhaps with `*` for its first part.
 fn is_host_name(name: &str) -> bool {
-    let name = name.strip_prefix("*.").unwrap_or(name);
+    let name = name.trim_prefix("*.");
     let plain = |part: &str| {
         (1..=63).contains(&part.len())
             && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))

@@ -28,6 +28,7 @@ pub(crate) fn provider(has_aes: bool) -> Arc<CryptoProvider> {
         TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
         TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
     ];
+    #[expect(deprecated, reason = "see rustls in Cargo.toml")]
     let mut provider = ring::default_provider();
     provider.cipher_suites.sort_by_key(|suite| chacha.contains(suite) == has_aes);
     Arc::new(provider)

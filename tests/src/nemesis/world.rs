@@ -135,7 +135,7 @@ pub fn lay_out(root: &Path, program: &Path) -> io::Result<()> {
         files.push(PathBuf::from(loader));
     }
     for file in files {
-        let to = root.join(file.strip_prefix("/").unwrap_or(&file));
+        let to = root.join(file.trim_prefix("/"));
         fs::create_dir_all(to.parent().unwrap_or(root))?;
         fs::copy(&file, &to)?;
     }

@@ -20,7 +20,7 @@ pub use cluster::die_with_test;
 pub use cluster::{Cluster, Member, number};
 pub use machine::Machine;
 pub use not_run::not_run;
-pub use programs::{Ended, Programs, program, run};
+pub use programs::{Ended, Programs, profile_folder, program, run};
 pub use relay::Relay;
 pub use wait::{PATIENCE, hold, until, until_so};
 

@@ -92,14 +92,19 @@ fn own_folder() -> PathBuf {
     own.parent().expect("a program lies in a folder").to_owned()
 }
 
+/// Returns …/target/<profile> for a test, which lies in its build/<crate>/<hash>/out.
+pub fn profile_folder() -> PathBuf {
+    own_folder().ancestors().nth(4).expect("a test lies below its profile's folder").to_owned()
+}
+
 /// Builds outdated programs, in the profile and target folder of this test.
 fn build() -> PathBuf {
     let folder = own_folder();
-    // `nemesis` lies beside the programs that it tests; a test in …/target/<profile>/deps.
-    if !folder.ends_with("deps") {
+    // `nemesis` lies beside the programs that it tests.
+    if !folder.ends_with("out") {
         return folder;
     }
-    let folder = folder.parent().expect("deps lies in a folder").to_owned();
+    let folder = profile_folder();
     let profile = folder.file_name().and_then(|name| name.to_str()).expect("a profile");
     let mut build = cargo();
     build.args(["--profile", if profile == "debug" { "dev" } else { profile }]).arg("--target-dir");

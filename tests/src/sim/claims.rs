@@ -2,7 +2,6 @@
 //! what nodes write. `decide::claims` defines what a claim means.
 
 use std::cell::{Cell, RefCell};
-use std::convert::Infallible;
 
 use cluster::Epoch;
 use decide::claims::{Medium, RING_BYTES, Ring};
@@ -21,15 +20,15 @@ impl Default for Slots {
 }
 
 impl Medium for Slots {
-    type Error = Infallible;
+    type Error = !;
 
-    fn read(&self, bytes: &mut [u8], at: u64) -> Result<(), Infallible> {
+    fn read(&self, bytes: &mut [u8], at: u64) -> Result<(), !> {
         let at = at as usize;
         bytes.copy_from_slice(&self.bytes.borrow()[at..at + bytes.len()]);
         Ok(())
     }
 
-    fn write(&self, bytes: &[u8], at: u64) -> Result<(), Infallible> {
+    fn write(&self, bytes: &[u8], at: u64) -> Result<(), !> {
         let at = at as usize;
         if !self.forgets.get() {
             self.bytes.borrow_mut()[at..at + bytes.len()].copy_from_slice(bytes);
@@ -37,7 +36,7 @@ impl Medium for Slots {
         Ok(())
     }
 
-    fn sync(&self) -> Result<(), Infallible> {
+    fn sync(&self) -> Result<(), !> {
         Ok(())
     }
 }

@@ -322,10 +322,11 @@ impl World {
                     self.moves.handed_off.insert(*container);
                     None
                 }
-                Event::HandoverAborted { container, reason, .. } => Some(container).filter(|_| {
-                    reason.to_string().starts_with("the live migration failed")
-                        && !reason.to_string().ends_with(NO_ROOM)
-                }),
+                Event::HandoverAborted { container, reason, .. } => {
+                    (reason.to_string().starts_with("the live migration failed")
+                        && !reason.to_string().ends_with(NO_ROOM))
+                    .then_some(container)
+                }
                 Event::Planned(PlannedEvent::Rehearsed { container, .. }) => Some(container),
                 Event::NodeIntentChanged { node, .. } => {
                     self.judge_maintenance(member, *node);

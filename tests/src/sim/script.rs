@@ -281,7 +281,7 @@ fn step(world: &mut World, words: &[&str]) -> Result<(), String> {
         ["replay", at] => Action::Replay(site(at)?),
         other => Action::Ask { client: 0, ask: ask(world, other)? },
     };
-    world.act_now(&action).then_some(()).ok_or_else(|| "this changes nothing here".to_owned())
+    world.act_now(&action).ok_or_else(|| "this changes nothing here".to_owned())
 }
 
 fn ask(world: &World, words: &[&str]) -> Result<Ask, String> {

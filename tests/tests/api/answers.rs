@@ -27,9 +27,9 @@ fn batch_says_for_every_item_what_became_of_it() {
 fn timed_member_that_is_asked_in_vain_says_so_in_time() {
     let mut cluster = furnished("in-vain", 3);
     let leader = cluster.leader();
-    for at in 0..3 {
+    for (at, member) in cluster.members.iter_mut().enumerate() {
         if at != leader {
-            cluster.members[at].kill();
+            member.kill();
         }
     }
     until_so("it notices", || cluster.members[leader].get("/readyz").status == 503);

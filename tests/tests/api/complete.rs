@@ -133,9 +133,9 @@ fn plain_doors_say_how_the_member_is() {
         assert!(named.iter().any(|name| name.contains(about)), "nothing about {about}: {named:?}");
     }
     // Without a majority a member lives and is not ready, and says why.
-    for at in 0..3 {
+    for (at, member) in cluster.members.iter_mut().enumerate() {
         if at != leader {
-            cluster.members[at].kill();
+            member.kill();
         }
     }
     let answer = until("it notices", || {

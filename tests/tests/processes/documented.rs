@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use tests::lab::namespaces;
-use tests::processes::{Folder, not_run};
+use tests::processes::{Folder, not_run, profile_folder};
 
 #[test]
 fn timed_readme_runs_as_it_stands() {
@@ -36,9 +36,8 @@ fn page_runs(test: &str, page: &str) {
         let folder = Folder::new(if page == "README.md" { "readme" } else { "documented" });
         let file = folder.path().join("page.sh");
         std::fs::write(&file, script).expect("written");
-        // Readers have the programs of `cargo build`, which lie beside this test's folder, and not those of the labs.
-        let this_test = std::env::current_exe().expect("this test has a path");
-        let programs = this_test.ancestors().nth(2).expect("the folder of a profile").display();
+        // Readers have the programs of `cargo build`, and not those of the labs.
+        let programs = profile_folder().display().to_string();
         let mut shell = Command::new("bash");
         // A failed command ends the shell, which names its line: the one that it has in the page.
         let stops =
@@ -70,7 +69,7 @@ fn script(page: &str) -> (String, Vec<(usize, String)>) {
             }
         } else {
             runs = false;
-            let marked = line.strip_prefix("<!-- not-run: ").and_then(|rest| rest.strip_suffix(" -->"));
+            let marked = line.strip_circumfix("<!-- not-run: ", " -->");
             why = marked.map(str::to_owned);
         }
         script.push('\n');

@@ -31,9 +31,9 @@ fn a_survivor_goes_on_alone_and_the_old_majority_is_refused() {
     let before: Vec<Value> = CONTAINERS.iter().map(|name| cluster.until_runs(name)).collect();
 
     // Two members are gone with their data. Their nodes' containers end with the leases.
-    for lost in 1..3 {
-        cluster.members[lost].kill();
-        let folder = &cluster.members[lost].data_dir;
+    for lost in &mut cluster.members[1..3] {
+        lost.kill();
+        let folder = &lost.data_dir;
         fs::rename(folder, folder.with_extension("lost")).expect("moved away");
     }
     cluster.members[0].kill();
@@ -82,10 +82,9 @@ fn a_survivor_goes_on_alone_and_the_old_majority_is_refused() {
     }
 
     // The lost members return with their data: a majority of the old membership.
-    for lost in 1..3 {
-        let folder = cluster.members[lost].data_dir.clone();
-        fs::rename(folder.with_extension("lost"), &folder).expect("moved back");
-        cluster.members[lost].start(&[]);
+    for lost in &mut cluster.members[1..3] {
+        fs::rename(lost.data_dir.with_extension("lost"), &lost.data_dir).expect("moved back");
+        lost.start(&[]);
     }
     let old = until("the old members elect one of theirs", || {
         (1..3).find(|at| {

@@ -6,7 +6,7 @@ use super::*;
 fn rules_of_placement(tree: &Tree) -> Vec<String> {
     let room = "controlplane/cluster/src/query/placement/rules/";
     let table = tree.get(&format!("{room}mod.rs"));
-    let rules = tree.rust().filter_map(|(file, _)| file.strip_prefix(room)?.strip_suffix(".rs"));
+    let rules = tree.rust().filter_map(|(file, _)| file.strip_circumfix(room, ".rs"));
     let missing = rules.filter(|rule| *rule != "mod" && !table.contains(&format!("    {rule}::rule,")));
     missing.map(|rule| format!("{room}{rule}.rs is not in the table")).collect()
 }

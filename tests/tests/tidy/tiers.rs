@@ -36,7 +36,7 @@ fn in_no_tier(tree: &Tree) -> Vec<String> {
         let ignores =
             |line: &str| line.starts_with("#[ignore") || line.starts_with("#[cfg_attr") && names(line, "ignore");
         for (at, pair) in lines.windows(2).enumerate().filter(|(_, pair)| ignores(pair[0])) {
-            let group = pair[0].strip_prefix("#[ignore = \"tests/group ").and_then(|rest| rest.strip_suffix("\"]"));
+            let group = pair[0].strip_circumfix("#[ignore = \"tests/group ", "\"]");
             if !group.is_some_and(|group| runs_ignored_tests(tree, group)) || !names(pair[1], "fn") {
                 let remedy = "write `#[ignore = \"tests/group NAME\"]` on the line above its `fn`";
                 found.push(format!("{file}:{}: no long group runs this test; {remedy}", at + 1));

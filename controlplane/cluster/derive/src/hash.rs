@@ -13,7 +13,7 @@ pub fn derive(DeriveInput { ident: name, generics, data, .. }: DeriveInput) -> T
             let variants = (0_u64..).zip(&it.variants).map(|(place, variant)| {
                 assert!(variant.discriminant.is_none(), "variants are hashed by their place, not by a number");
                 let name = &variant.ident;
-                arm(quote!(Self::#name), Some(place).filter(|_| it.variants.len() > 1), &variant.fields)
+                arm(quote!(Self::#name), (it.variants.len() > 1).then_some(place), &variant.fields)
             });
             variants.collect()
         }

@@ -80,7 +80,7 @@ impl Step<'_> {
     pub(super) fn keep_storage_for_deleted(&mut self, storage: &Arc<Storage>) {
         for deleted in self.state.deleted().clone().values().filter(|it| it.container.spec.storage == storage.name) {
             let kept = DeletedContainer { removed_storage: Some(Arc::clone(storage)), ..(**deleted).clone() };
-            self.state.set_deleted(deleted.container.id, Some(kept).filter(|_| self.state.has_level(WAYS_BACK)));
+            self.state.set_deleted(deleted.container.id, self.state.has_level(WAYS_BACK).then_some(kept));
         }
     }
 

@@ -75,7 +75,7 @@ impl Step<'_> {
             Method::Restart { reason } if insists => Err(not_live(name, &reason, "; `--restart` moves it by restart")),
             Method::Restart { reason } => {
                 let is_able = self.state.node_report(held.node).is_some_and(|kept| kept.report.live.works);
-                Ok(HandoverMethod::Restart(Some(reason).filter(|_| is_able && self.state.settings().prefer_live)))
+                Ok(HandoverMethod::Restart((is_able && self.state.settings().prefer_live).then_some(reason)))
             }
         }
     }

@@ -130,6 +130,7 @@ impl<'s> Provider<'s> {
 
 fn client(ca: &str) -> Result<Client, Problem> {
     // It fails only if one is installed already.
+    #[expect(deprecated, reason = "see rustls in Cargo.toml")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut client = Client::builder().user_agent(concat!("quorate/", env!("CARGO_PKG_VERSION")));
     // A redirect could carry the code and the client secret to another server.

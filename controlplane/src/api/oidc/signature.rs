@@ -41,7 +41,7 @@ impl Verifier<Vec<u8>> for PublicKey {
         let verified = match self.key.kind() {
             DecodingKeyKind::RsaModulusExponent { n, e } => {
                 // Some providers keep the sign byte of the modulus (RFC 7518, 6.3.1.1), which `ring` refuses.
-                let n = n.strip_prefix(&[0]).unwrap_or(n);
+                let n = n.trim_prefix(&[0]);
                 RsaPublicKeyComponents { n, e: &e[..] }.verify(&RSA_PKCS1_2048_8192_SHA256, message, signature)
             }
             DecodingKeyKind::SecretOrDer(point) => {

@@ -5,7 +5,6 @@
 #[warn(clippy::disallowed_types)]
 mod old_clients;
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
@@ -241,7 +240,7 @@ fn with_field_in_message(mut answer: Response<Body>) -> Response<Body> {
     answer
 }
 
-type Answer = Result<Response<Body>, Infallible>;
+type Answer = Result<Response<Body>, !>;
 
 /// An answer of one of three kinds. gRPC, the most frequent, needs no extra allocation.
 pub enum Answering {
@@ -265,10 +264,10 @@ impl Future for Answering {
 
 impl Service<Request<Body>> for Router {
     type Response = Response<Body>;
-    type Error = Infallible;
+    type Error = !;
     type Future = Answering;
 
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), !>> {
         self.grpc.poll_ready(cx)
     }
 

@@ -9,8 +9,6 @@
 //!
 //! This list is closed. Later releases send a field mask, and a request with a mask is passed on as it is.
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::request::Parts;
@@ -62,7 +60,7 @@ fn is_plain(extensions: &http::Extensions) -> bool {
 }
 
 /// Has `api` answer `request`, as such a client needs it.
-pub(super) async fn serve(api: Grpc, request: Request<Body>) -> Result<Response<Body>, Infallible> {
+pub(super) async fn serve(api: Grpc, request: Request<Body>) -> Result<Response<Body>, !> {
     if request.uri().path() == LIST {
         let knows_pause = names_its_version(request.headers());
         return Ok(readable(api.oneshot(request).await?, knows_pause).await.unwrap_or_else(Status::into_http));

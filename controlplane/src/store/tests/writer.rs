@@ -112,7 +112,7 @@ fn writer() {
         _ => panic!("{task}"),
     };
     let mut model = Model::of(&loaded);
-    for number in first.. {
+    for number in first..=u64::MAX {
         let step = next(&model, seed, number);
         say("begun");
         perform(disk.as_mut(), &step);

@@ -268,7 +268,7 @@ mod tests {
             _ => Err(Failure::Unreachable {
                 servers: "a:1".into(),
                 within: Duration::from_secs(15),
-                last: Problem::new(Code::Unavailable, "unreachable", "no answer"),
+                last: Problem::new(Code::Unavailable, "unreachable", "no answer").into(),
                 uncertain: None,
             }),
         };

@@ -21,7 +21,7 @@ pub fn lay_out(shared: &Path, path: &str) -> Result<String> {
     }
     let own = program()?;
     for file in libraries(&own)?.iter().chain([&own]) {
-        place(file, &root.join(file.strip_prefix("/").unwrap_or(file)))?;
+        place(file, &root.join(file.trim_prefix("/")))?;
     }
     Ok(path.to_owned())
 }

@@ -279,7 +279,7 @@ impl Slot {
         }
         let (deadline_ns, now) = (deadline_ns.min(self.furthest_deadline()), boottime_ns());
         let forward = |held| (held == 0 || now < held).then(|| deadline_ns.max(held));
-        if self.word(at + entry::DEADLINE).fetch_update(Ordering::AcqRel, Ordering::Acquire, forward).is_err() {
+        if self.word(at + entry::DEADLINE).try_update(Ordering::AcqRel, Ordering::Acquire, forward).is_err() {
             self.set_latch(at, LatchReason::Deadline);
             return Err(SlotError::Latched { incarnation });
         }

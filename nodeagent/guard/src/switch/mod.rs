@@ -72,7 +72,7 @@ extern "C" fn ask_to_end(_: std::ffi::c_int) {
 extern "C" fn wake(_: std::ffi::c_int) {}
 
 /// Runs the guard in this process, which must have one thread. Returns only if it cannot start.
-pub fn run_guard(config: Config) -> Result<std::convert::Infallible, GuardError> {
+pub fn run_guard(config: Config) -> Result<!, GuardError> {
     let mut switch = Switch::start(config)?;
     sys::on_signal(sys::SIGURG, wake as *const () as usize);
     loop {

@@ -34,7 +34,7 @@ impl Starters {
             self.group_roots().into_iter().flat_map(|root| fs::read_dir(root.join("pause/work"))).flatten().flatten();
         for group in groups.filter(|group| group.path().is_dir()) {
             let name = group.file_name().to_string_lossy().into_owned();
-            let leaf = name.strip_suffix(guard::cgroup::START).unwrap_or(&name);
+            let leaf = name.trim_suffix(guard::cgroup::START);
             // A workload has its note from before its start until its end.
             if key_of(leaf).is_some() && Note::read(&self.run_dir, leaf).is_none() {
                 guard::cgroup::remove_empty(&group.path());
@@ -76,6 +76,6 @@ impl Starters {
         let top = Path::new("/sys/fs/cgroup");
         let below = fs::read_dir(top).into_iter().flatten().flatten().map(|entry| entry.path());
         let roots = below.chain([top.to_owned()]).map(|hierarchy| hierarchy.join(root));
-        roots.filter(|path| !root.as_os_str().is_empty() && path.is_dir()).collect()
+        roots.filter(|path| !root.is_empty() && path.is_dir()).collect()
     }
 }

@@ -1,7 +1,6 @@
 //! Completes a container that was resumed: lets it find out where it is, mends its watches for pressure, and gives
 //! programs that are run inside it its clocks.
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -83,7 +82,7 @@ pub fn with_its_clocks(agent: &Path, bundle: &Path, pid: i32, runtime: Vec<OsStr
 }
 
 /// `quorate-agent join-clocks`: enters the time namespace of `pid`, and replaces this process by `command`.
-pub fn join_clocks(pid: i32, state: &Path, command: &[OsString]) -> anyhow::Result<Infallible> {
+pub fn join_clocks(pid: i32, state: &Path, command: &[OsString]) -> anyhow::Result<!> {
     // A kernel without time namespaces has one clock for all.
     if let Ok(clocks) = File::open(format!("/proc/{pid}/ns/time")) {
         rustix::thread::move_into_link_name_space(clocks.as_fd(), None).context("enter its time namespace")?;

@@ -3,9 +3,9 @@
 
 use std::io;
 
-use netlink_packet_core::{NLA_TYPE_MASK, NLM_F_DUMP, NetlinkDeserializable, NetlinkHeader};
+use netlink_packet_core::{DecodeError, NLA_TYPE_MASK, NLM_F_DUMP, NetlinkDeserializable, NetlinkHeader};
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::link::{LinkAttribute, LinkExtentMask, LinkFlags, LinkMessage};
+use netlink_packet_route::link::{LinkAttribute, LinkExtMask, LinkFlags, LinkMessage};
 
 use super::{Link, LinkKind, Netlink};
 
@@ -25,16 +25,14 @@ const IFLA_VLAN_ID: u16 = 1;
 impl Netlink {
     pub fn links(&mut self) -> io::Result<Vec<Link>> {
         let mut request = LinkMessage::default();
-        request.attributes = vec![LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats])];
+        request.attributes = vec![LinkAttribute::ExtMask(LinkExtMask::SkipStats)];
         self.ask_as(RouteNetlinkMessage::GetLink(request), NLM_F_DUMP)
     }
 }
 
 impl NetlinkDeserializable for Link {
-    type Error = io::Error;
-
-    fn deserialize(_: &NetlinkHeader, payload: &[u8]) -> io::Result<Link> {
-        parse(payload).ok_or_else(|| io::ErrorKind::InvalidData.into())
+    fn deserialize(_: &NetlinkHeader, payload: &[u8]) -> Result<Link, DecodeError> {
+        parse(payload).ok_or_else(|| "the kernel's description of an interface is malformed".into())
     }
 }
 
@@ -61,7 +59,7 @@ fn number(value: &[u8]) -> Option<u32> {
 }
 
 fn text(value: &[u8]) -> Option<&str> {
-    str::from_utf8(value.strip_suffix(&[0]).unwrap_or(value)).ok()
+    str::from_utf8(value.trim_suffix(&[0])).ok()
 }
 
 fn parse(payload: &[u8]) -> Option<Link> {
@@ -115,8 +113,8 @@ mod tests {
                 LinkAttribute::Link(2),
                 LinkAttribute::IfAlias(alias.clone()),
             ];
-            let mut bytes = vec![0; message.buffer_len()];
-            message.emit(&mut bytes);
+            let mut bytes = Vec::new();
+            message.emit(&mut bytes).unwrap();
             let plain = Link { index: 7, mtu: 9_000, is_up: true, controller: 3, parent: 2, ..Link::default() };
             assert_eq!(parse(&bytes), Some(Link { name, alias, kind, vlan, ..plain }));
         }

@@ -13,9 +13,10 @@ use std::net::IpAddr;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
+use libc::NETLINK_ROUTE;
 use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REQUEST, NetlinkBuffer, NetlinkDeserializable,
-    NetlinkMessage, NetlinkPayload, NetlinkSerializable,
+    Emitable as _, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REQUEST, NetlinkBuffer,
+    NetlinkDeserializable, NetlinkMessage, NetlinkMessagePayload, NetlinkPayload,
 };
 use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use netlink_packet_route::link::{
@@ -26,7 +27,6 @@ use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
-use netlink_sys::protocols::NETLINK_ROUTE;
 use netlink_sys::{Socket, SocketAddr};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -104,10 +104,10 @@ pub struct Pair<'a> {
 
 impl Changes {
     pub fn open() -> io::Result<Changes> {
-        let mut socket = Socket::new(NETLINK_ROUTE)?;
+        let socket = Socket::new(NETLINK_ROUTE)?;
         socket.bind_auto()?;
         socket.add_membership(LINKS)?;
-        socket.set_non_blocking(true)?;
+        socket.set_nonblocking(true)?;
         Ok(Changes(socket))
     }
 
@@ -131,8 +131,8 @@ impl Netlink {
         Netlink::open_for(NETLINK_ROUTE)
     }
 
-    fn open_for(protocol: isize) -> io::Result<Netlink> {
-        let mut socket = Socket::new(protocol)?;
+    fn open_for(protocol: i32) -> io::Result<Netlink> {
+        let socket = Socket::new(protocol)?;
         socket.bind_auto()?;
         socket.connect(&SocketAddr::new(0, 0))?;
         Ok(Netlink { socket, sequence: 0 })
@@ -213,7 +213,7 @@ impl Netlink {
         const IFA_TARGET_NETNSID: u16 = 10;
         let (mut netlink, mut request) = (Netlink::open()?, AddressMessage::default());
         // Without this option the kernel ignores the attribute.
-        netlink.socket.set_netlink_get_strict_chk(true)?;
+        netlink.socket.set_netlink_strict_chk(true)?;
         let target = netlink_packet_core::DefaultNla::new(IFA_TARGET_NETNSID, namespace.to_ne_bytes().to_vec());
         request.attributes.push(AddressAttribute::Other(target));
         netlink.list_addresses(request)
@@ -255,7 +255,7 @@ impl Netlink {
             LinkAttribute::Group(pair.group),
             LinkAttribute::LinkInfo(vec![
                 LinkInfo::Kind(InfoKind::Veth),
-                LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(far))),
+                LinkInfo::Data(InfoData::Veth(vec![InfoVeth::Peer(far)])),
             ]),
         ];
         self.order(RouteNetlinkMessage::NewLink(near), NLM_F_CREATE | NLM_F_EXCL)
@@ -303,7 +303,7 @@ impl Netlink {
         message.header.prefix_len = prefix;
         message.header.index = index;
         // The kernel's own check for duplicates takes a second, and this one has been made already.
-        message.header.flags = AddressHeaderFlags::Nodad;
+        message.header.flags = AddressHeaderFlags::NoDad;
         message.attributes = vec![AddressAttribute::Local(address), AddressAttribute::Address(address)];
         // The networkd of Debian 12 fails on a link that has its address already, but without the broadcast address.
         if let IpAddr::V4(own) = address
@@ -355,17 +355,17 @@ impl Netlink {
         self.ask_as(message, flags)
     }
 
-    fn ask_as<Q, T: NetlinkDeserializable>(&mut self, message: Q, flags: u16) -> io::Result<Vec<T>>
-    where
-        Q: NetlinkSerializable + Into<NetlinkPayload<Q>>,
-    {
+    fn ask_as<Q: NetlinkMessagePayload, T: NetlinkDeserializable>(
+        &mut self,
+        message: Q,
+        flags: u16,
+    ) -> io::Result<Vec<T>> {
         self.sequence += 1;
         let mut request = NetlinkMessage::from(message);
         request.header.flags = NLM_F_REQUEST | flags;
         request.header.sequence_number = self.sequence;
-        request.finalize();
-        let mut bytes = vec![0; request.buffer_len()];
-        request.serialize(&mut bytes);
+        let mut bytes = Vec::new();
+        request.emit(&mut bytes).map_err(io::Error::other)?;
         self.socket.send(&bytes, 0)?;
         let (several, acknowledged) = (flags & NLM_F_DUMP == NLM_F_DUMP, flags & NLM_F_ACK != 0);
         let mut replies = Vec::new();
@@ -373,7 +373,7 @@ impl Netlink {
             let (bytes, _) = self.socket.recv_from_full()?;
             let mut rest = &bytes[..];
             while !rest.is_empty() {
-                let header = NetlinkBuffer::new_checked(rest).map_err(io::Error::other)?;
+                let header = NetlinkBuffer::new(rest).map_err(io::Error::other)?;
                 let (length, sequence) = (header.length() as usize, header.sequence_number());
                 let reply = NetlinkMessage::<T>::deserialize(rest);
                 // Messages are aligned to four bytes.
@@ -389,7 +389,7 @@ impl Netlink {
                 };
                 match reply.payload {
                     NetlinkPayload::Done(_) => return Ok(replies),
-                    NetlinkPayload::Error(error) if error.code.is_some() => return Err(error.to_io()),
+                    NetlinkPayload::Error(error) if !error.is_ack() => return Err(error.to_io()),
                     NetlinkPayload::Error(_) => return Ok(replies),
                     NetlinkPayload::InnerMessage(reply) => replies.push(reply),
                     _ => {}

@@ -47,7 +47,7 @@ impl TunnelRoute {
         message.attributes =
             vec![RouteAttribute::Destination(self.to.base().0.into()), RouteAttribute::Table(self.table)];
         message.attributes.push(RouteAttribute::Oif(self.interface));
-        let metrics = self.mtu.map(RouteMetric::Mtu).into_iter().chain(self.segment_bytes.map(RouteMetric::Advmss));
+        let metrics = self.mtu.map(RouteMetric::Mtu).into_iter().chain(self.segment_bytes.map(RouteMetric::AdvMss));
         message.attributes.push(RouteAttribute::Metrics(metrics.collect()));
         message
     }

@@ -6,7 +6,7 @@ use std::io;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL};
 use netlink_packet_route::link::{
     AfSpecBridge, BridgeVlanInfo, BridgeVlanInfoFlags, InfoBridge, InfoData, InfoKind, InfoVeth, InfoVlan,
-    LinkAttribute, LinkExtentMask, LinkInfo, LinkMessage,
+    LinkAttribute, LinkExtMask, LinkInfo, LinkMessage,
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
@@ -27,7 +27,7 @@ impl Netlink {
     pub fn ports_in_vlan(&mut self, vlan: u16) -> io::Result<BTreeSet<u32>> {
         let mut request = LinkMessage::default();
         request.header.interface_family = AddressFamily::Bridge;
-        request.attributes = vec![LinkAttribute::ExtMask(vec![LinkExtentMask::BrvlanCompressed])];
+        request.attributes = vec![LinkAttribute::ExtMask(LinkExtMask::BrVlanCompressed)];
         let replies = self.ask(RouteNetlinkMessage::GetLink(request), NLM_F_DUMP)?;
         let carrying = |reply| match reply {
             RouteNetlinkMessage::NewLink(port) if carries(&port, vlan) => Some(port.header.index),
@@ -50,7 +50,7 @@ impl Netlink {
     pub fn make_cable(&mut self, near: &str, far: &str, mtu: u32) -> io::Result<()> {
         let mut peer = LinkMessage::default();
         peer.attributes = vec![LinkAttribute::IfName(far.to_owned()), LinkAttribute::Mtu(mtu)];
-        let infos = vec![LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer)))];
+        let infos = vec![LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(InfoData::Veth(vec![InfoVeth::Peer(peer)]))];
         let hardware = [&[0xfe], &crate::network::hash(near.as_bytes()).to_be_bytes()[..5]].concat();
         self.make(near, infos, vec![LinkAttribute::Mtu(mtu), LinkAttribute::Address(hardware)])
     }
@@ -61,7 +61,7 @@ impl Netlink {
             let mut port = LinkMessage::default();
             (port.header.interface_family, port.header.index) = (AddressFamily::Bridge, index);
             port.attributes =
-                vec![LinkAttribute::AfSpecBridge(vec![AfSpecBridge::VlanInfo(BridgeVlanInfo { flags, vid })])];
+                vec![LinkAttribute::AfSpecBridge(vec![AfSpecBridge::VlanInfo(BridgeVlanInfo::new(flags, vid))])];
             port
         };
         self.set(index, vec![LinkAttribute::Controller(trunk.index)], false)?;

@@ -8,7 +8,9 @@ use std::net::SocketAddr;
 
 use cluster::{Address, TUNNEL_PORT, TunnelPeer};
 use decide::tunnel::Peer;
-use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
+use libc::NETLINK_GENERIC;
+use netlink_packet_core::{DefaultMessage, NLM_F_ACK, NLM_F_DUMP};
+use netlink_packet_core_09::{NetlinkSerializable, ParseableParametrized};
 use netlink_packet_generic::ctrl::nlas::GenlCtrlAttrs;
 use netlink_packet_generic::ctrl::{GenlCtrl, GenlCtrlCmd};
 use netlink_packet_generic::{GenlFamily as _, GenlMessage};
@@ -16,7 +18,6 @@ use netlink_packet_wireguard::{
     WireguardAddressFamily, WireguardAllowedIp, WireguardAllowedIpAttr, WireguardAttribute, WireguardCmd,
     WireguardMessage, WireguardPeer, WireguardPeerAttribute, WireguardPeerFlags,
 };
-use netlink_sys::protocols::NETLINK_GENERIC;
 
 use super::Netlink;
 
@@ -44,7 +45,7 @@ impl WireGuard {
         let mut netlink = Netlink::open_for(NETLINK_GENERIC)?;
         let nlas = vec![GenlCtrlAttrs::FamilyName(WireguardMessage::family_name().to_owned())];
         let request = GenlMessage::from_payload(GenlCtrl { cmd: GenlCtrlCmd::GetFamily, nlas });
-        let replies: Vec<GenlMessage<GenlCtrl>> = netlink.ask_as(request, 0)?;
+        let replies: Vec<GenlMessage<GenlCtrl>> = ask_generic(&mut netlink, &request, 0)?;
         for attribute in replies.into_iter().flat_map(|reply| reply.payload.nlas) {
             if let GenlCtrlAttrs::FamilyId(family) = attribute {
                 return Ok(WireGuard { netlink, family, interface });
@@ -115,9 +116,21 @@ impl WireGuard {
         attributes.push(WireguardAttribute::IfName(self.interface.to_owned()));
         let mut request = GenlMessage::from_payload(WireguardMessage { cmd, attributes });
         request.set_resolved_family_id(self.family);
-        let replies: Vec<GenlMessage<WireguardMessage>> = self.netlink.ask_as(request, flags)?;
+        let replies: Vec<GenlMessage<WireguardMessage>> = ask_generic(&mut self.netlink, &request, flags)?;
         Ok(replies.into_iter().flat_map(|reply| reply.payload.attributes).collect())
     }
+}
+
+/// Passes the messages as bytes, because their libraries implement the traits of an older `netlink-packet-core`.
+fn ask_generic<M>(netlink: &mut Netlink, request: &M, flags: u16) -> io::Result<Vec<M>>
+where
+    M: NetlinkSerializable + ParseableParametrized<[u8], u16>,
+{
+    let mut bytes = vec![0; request.buffer_len()];
+    request.serialize(&mut bytes);
+    let replies: Vec<DefaultMessage> = netlink.ask_as(DefaultMessage::new(request.message_type(), bytes), flags)?;
+    let parse = |reply: &DefaultMessage| M::parse_with_param(reply.payload(), reply.message_type());
+    replies.iter().map(|reply| parse(reply).map_err(io::Error::other)).collect()
 }
 
 fn public_key(key: &[u8]) -> io::Result<WireguardPeerAttribute> {

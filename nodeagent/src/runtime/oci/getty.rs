@@ -2,7 +2,6 @@
 //! crun and runc make the console the controlling terminal of the init. systemd gives it up, but busybox does not, and
 //! only the node's root may take it away. Sources: `init/init.c` and `loginutils/getty.c` of busybox.
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::process::CommandExt as _;
@@ -32,7 +31,7 @@ pub(super) struct GettyPlan {
 
 impl GettyPlan {
     /// Creates the container, and replaces this process by the runtime that starts it.
-    pub fn carry_out(&self) -> Result<Infallible> {
+    pub fn carry_out(&self) -> Result<!> {
         let status = command(&self.create)?.status().context("run the runtime")?;
         if !status.success() {
             // The runtime has logged the reason.

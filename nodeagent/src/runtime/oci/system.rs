@@ -5,7 +5,6 @@
 //! Tried with systemd 252 (which reports `running`) and busybox, under crun and runc, on a host with both versions of
 //! cgroups.
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::process::CommandExt as _;
@@ -137,7 +136,7 @@ pub(super) fn around(agent: &Path, plan: &BootPlan, argv: Vec<OsString>) -> serd
 }
 
 /// Prepares everything and replaces this process by the runtime. Returns only the reason of a failure.
-pub fn begin(plan: &BootPlan, runtime: &[OsString]) -> Result<Infallible> {
+pub fn begin(plan: &BootPlan, runtime: &[OsString]) -> Result<!> {
     if let Some((holder, log)) = &plan.console {
         console::open(holder, log)?;
     }

@@ -183,7 +183,7 @@ fn give_group(group: &Path, first: u32) -> io::Result<()> {
     if !top.join("cgroup.procs").exists() {
         return Ok(());
     }
-    let group = top.join(group.strip_prefix("/").unwrap_or(group));
+    let group = top.join(group.trim_prefix("/"));
     fs::create_dir_all(&group)?;
     let files = fs::read_dir(&group)?.map(|entry| entry.map(|entry| entry.path()));
     for path in files.chain([Ok(group.clone())]) {

@@ -43,7 +43,7 @@ impl Excludes {
             for path in self.paths.iter().filter(|path| agree(path, &point)) {
                 if !part.starts_with(DISKS) || applies_to_disk(path, &point) {
                     let rest: PathBuf = path.iter().skip(point.iter().count()).collect();
-                    patterns.push(part.join(if rest.as_os_str().is_empty() { Path::new("*") } else { &rest }));
+                    patterns.push(part.join(if rest.is_empty() { Path::new("*") } else { &rest }));
                 }
             }
         }

@@ -189,7 +189,7 @@ fn warning_of_users(place: &Place) -> Result<Option<String>> {
     let users: Vec<_> = place.users_of_replaced()?.iter().take(USERS_MAX).map(|name| format!("{name:?}")).collect();
     let named = users.join(", ");
     let warning = format!("replaced files are still open in {named}; restart that, or its writes to them are lost");
-    Ok(Some(warning).filter(|_| !users.is_empty()))
+    Ok((!users.is_empty()).then_some(warning))
 }
 
 /// Finds the place of the path in the container. Errs if it must not be written.
@@ -400,7 +400,7 @@ fn fetch(
     let stores: Vec<(PathBuf, PathBuf)> = stores.collect();
     let mut mounts = mounted.chain(stores.clone()).chain([(Path::new("/").join(DATA), DATA.into())]);
     let in_part = mounts.find_map(|(point, part)| Some(part.join(path.strip_prefix(point).ok()?)));
-    let relative = path.strip_prefix("/").unwrap_or(path);
+    let relative = path.trim_prefix("/");
     let reserve = Room::default().admit(room, 0)?;
     let mut restore = |paths: &[Vec<String>]| {
         let options: Vec<String> = only(paths).iter().map(|pattern| format!("--exclude={pattern}")).collect();
@@ -422,7 +422,7 @@ fn fetch(
     let root = if top.join(COPY).exists() { top.join(COPY) } else { merged(stage, &top)? };
     for (point, part) in below.filter(|(_, part)| fs::read_dir(top.join(part)).is_ok_and(|mut it| it.next().is_some()))
     {
-        let place = checked(&root, point.strip_prefix("/").unwrap_or(point), point).ok();
+        let place = checked(&root, point.trim_prefix("/"), point).ok();
         let place = place.filter(|it| it.symlink_metadata().is_ok_and(|found| found.is_dir()));
         let alone = || BackupError::Path(point.clone(), "had a separate mount, which must be restored by itself");
         stage::show(&top.join(part), &place.ok_or_else(alone)?)?;

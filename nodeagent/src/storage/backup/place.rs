@@ -136,7 +136,7 @@ impl Place {
         let mut waiting = vec![(PathBuf::new(), true)];
         while let Some((below, is_in_new)) = waiting.pop() {
             let (old, new) = (self.old(&below), self.folder.join(at(unpacked, &below)));
-            let is_top = below.as_os_str().is_empty();
+            let is_top = below.is_empty();
             if is_excluded(excluded, &below) && found(&old)?.is_some() {
                 continue;
             }

@@ -416,8 +416,7 @@ impl Saving<'_> {
             (Some(id), Ok(())) => {
                 let (bytes, added_bytes) = (number("total_bytes_processed"), number("data_added_packed"));
                 let too_long = running.too_long.iter().map(Path::new);
-                let too_long =
-                    too_long.map(|it| (it.strip_prefix(&self.top).unwrap_or(it).into(), "its path is too long"));
+                let too_long = too_long.map(|it| (it.trim_prefix(&self.top).into(), "its path is too long"));
                 let sparse = self.sparse.iter().map(|it| (it.clone(), "over 8 GiB of holes, and almost no data"));
                 let left_out = self.plan.excludes.note(&sparse.chain(too_long).collect::<Vec<_>>());
                 Ok(Made { id: id.to_owned(), bytes, added_bytes, left_out, ..Made::default() })

@@ -120,7 +120,7 @@ impl Source {
 
     /// Whether its storage can copy a file by sharing its blocks. Leaves an empty `scratch`.
     pub fn has_reflinks(&self) -> Result<bool> {
-        if self.image.as_os_str().is_empty() {
+        if self.image.is_empty() {
             return Ok(false);
         }
         self.clear()?;
@@ -160,7 +160,7 @@ impl Source {
 
     /// Removes what this run or an earlier one has put into `scratch`.
     pub fn clear(&self) -> Result<()> {
-        if self.scratch.as_os_str().is_empty() { Ok(()) } else { remove(&self.scratch) }
+        if self.scratch.is_empty() { Ok(()) } else { remove(&self.scratch) }
     }
 
     /// Copies the notes about the container's last start. A plain read would bring a delegation, and the next start

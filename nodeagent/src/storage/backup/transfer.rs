@@ -78,7 +78,7 @@ struct Greeting {
 }
 
 fn name_of(file: &Path, tree: &Path) -> u64 {
-    cluster::model::digest::of(&file.strip_prefix(tree).unwrap_or(file).as_os_str().as_bytes().to_vec()) as u64
+    cluster::model::digest::of(&file.trim_prefix(tree).as_os_str().as_bytes().to_vec()) as u64
 }
 
 /// Returns the path of a part in a volume, or at the top of an image.

@@ -137,7 +137,7 @@ pub fn has(device: &Path, file: &Path) -> io::Result<bool> {
         Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NXIO | Errno::NODEV)) => return Ok(false),
         Err(error) => return Err(error),
     };
-    let has = has.strip_suffix(b"\n").unwrap_or(&has);
+    let has = has.trim_suffix(b"\n");
     // After the mounts of a starter are gone, the kernel shows the path of the file from the root of the storage only.
     Ok(!has.is_empty() && file.as_os_str().as_bytes().ends_with(has))
 }

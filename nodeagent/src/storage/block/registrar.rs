@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Sender, TryRecvError, channel};
 use std::time::{Duration, Instant};
 
-use netlink_sys::protocols::NETLINK_KOBJECT_UEVENT;
+use libc::NETLINK_KOBJECT_UEVENT;
 use netlink_sys::{Socket, SocketAddr};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -160,9 +160,9 @@ pub(crate) fn on_new_disks(goes_on: impl Fn() -> bool, tell: impl Fn()) {
 }
 
 fn listen() -> io::Result<Socket> {
-    let mut socket = Socket::new(NETLINK_KOBJECT_UEVENT)?;
+    let socket = Socket::new(NETLINK_KOBJECT_UEVENT)?;
     socket.bind(&SocketAddr::new(0, KERNEL_EVENTS))?;
-    socket.set_non_blocking(true)?;
+    socket.set_nonblocking(true)?;
     Ok(socket)
 }
 

@@ -65,7 +65,7 @@ pub(super) fn probe(folder: &Folder, areas: AreaMethod, root: Option<&Path>) -> 
 /// Errs if containers would find another file system at `path` than this agent does.
 fn reaches_containers(path: &Path, root: &Path) -> Result<()> {
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
-    let theirs = device(&root.join(path.strip_prefix("/").unwrap_or(path)));
+    let theirs = device(&root.join(path.trim_prefix("/")));
     // The namespace may have ended meanwhile.
     if theirs == device(path) || device(root).is_none() { Ok(()) } else { Err(StorageError::HiddenFromContainers) }
 }

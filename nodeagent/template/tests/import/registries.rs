@@ -184,6 +184,7 @@ fn images_of_a_real_registry_are_imported() {
     let (packed, layer_type) = blob(&image.manifest["layers"][0]);
     let manifest = serde_json::from_value(image.manifest.clone()).expect("a manifest");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    #[expect(deprecated, reason = "see rustls in Cargo.toml")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     runtime.block_on(async {
         let protocol = oci_client::client::ClientProtocol::Http;

@@ -268,13 +268,13 @@ fn intent(state: &State, reference: &str, intent: IntentOrder) -> Result<Command
 /// The request is flatter than the spec whose part it changes.
 fn health_path(field: &str) -> String {
     let said = said_as(field);
-    said.strip_prefix("health.").unwrap_or(&said).to_owned()
+    said.trim_prefix("health.").to_owned()
 }
 
 /// The request has the fields of a container's resources at its top.
 fn resources_path(field: &str) -> String {
     let said = said_as(field);
-    said.strip_prefix("resources.").unwrap_or(&said).to_owned()
+    said.trim_prefix("resources.").to_owned()
 }
 
 /// Annotations can only be refused because of those that are set.

@@ -44,7 +44,7 @@ pub(super) fn register(storage: v1::Storage, state: &State) -> Result<Command> {
             path: own_path("rbd.path", &or(path, format!("/var/lib/quorate/rbd/{name}")))?,
             bytes: or(size_bytes, VOLUME_BYTES),
             pool: pool.into(),
-            user: or(user.strip_prefix("client.").unwrap_or(&user), "quorate").into(),
+            user: or(user.trim_prefix("client."), "quorate").into(),
             config: own_path("rbd.config", &or(config, "/etc/ceph/ceph.conf".to_owned()))?,
         },
         v1::storage::Kind::San(v1::SanStorage { device, size_bytes, path }) => StorageKind::San {

@@ -93,9 +93,9 @@ pub fn run(seed: u64, is_traced: bool) -> Verdict {
     world.drbd.nodes.resize_with(NODES, Default::default);
     (0..NODES).for_each(|node| world.repair(node));
     // A stream of its own leaves the course of the other seeds as it is.
-    let mut shutdowns = Some(Chance::new(seed, "shutdowns")).filter(|_| seed.is_multiple_of(3));
-    let mut stalls = Some(Chance::new(seed, "stalls")).filter(|_| seed.is_multiple_of(5));
-    let mut switches = Some(Chance::new(seed, "encryption")).filter(|_| matches!(seed % 7, 2 | 3));
+    let mut shutdowns = seed.is_multiple_of(3).then_some(Chance::new(seed, "shutdowns"));
+    let mut stalls = seed.is_multiple_of(5).then_some(Chance::new(seed, "stalls"));
+    let mut switches = matches!(seed % 7, 2 | 3).then_some(Chance::new(seed, "encryption"));
     let broken = loop {
         if let Some(chance) = switches.as_mut().filter(|_| world.tick < FAULTS)
             && chance.one_in(150)

@@ -26,7 +26,7 @@ fn address(text: &str) -> Address {
 pub(super) fn network(called: &str, subnet: &str, pool: (&str, &str)) -> Command {
     let access = Access {
         bridge: "br0".into(),
-        gateway: Some(address("10.0.0.1")).filter(|_| subnet.starts_with("10.0.0.")),
+        gateway: subnet.starts_with("10.0.0.").then_some(address("10.0.0.1")),
         pool: Pool { first: address(pool.0), last: address(pool.1) },
         names: NameService::default(),
         strict: false,

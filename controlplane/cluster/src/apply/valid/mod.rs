@@ -113,7 +113,7 @@ pub fn program(argv: &[Box<str>], variables: &BTreeMap<String, String>, working_
 
 /// Checks an image reference: one word, and not a path.
 pub(super) fn origin(origin: &str) -> Result<(), Rejected> {
-    let reference = origin.strip_prefix(PLAIN_HTTP).unwrap_or(origin);
+    let reference = origin.trim_prefix(PLAIN_HTTP);
     match origin.len() <= LINE_MAX && origin.bytes().all(|it| it.is_ascii_graphic()) && !reference.starts_with('/') {
         true => Ok(()),
         false => Err(invalid(

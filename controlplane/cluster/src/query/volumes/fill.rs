@@ -63,8 +63,7 @@ pub fn alarms(state: &State, low: &BTreeMap<ContainerId, Fill>) -> Vec<Alarm> {
                 .map(|(_, fill)| fill.inodes_percent)
                 .max();
             let bytes = used_percent(found);
-            let worst =
-                fullest.entry((name, Some(&node.name).filter(|_| storage.kind.is_local()))).or_insert((0, None));
+            let worst = fullest.entry((name, storage.kind.is_local().then_some(&node.name))).or_insert((0, None));
             *worst = (*worst).max((bytes, Some(found.bytes_free))).max((inodes.unwrap_or(0), None));
         }
     }

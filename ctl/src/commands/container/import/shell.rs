@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 pub fn variables(text: &str) -> BTreeMap<String, String> {
     let assignment = |line: &str| {
         let line = line.trim();
-        let (name, value) = line.strip_prefix("export ").unwrap_or(line).split_once('=')?;
+        let (name, value) = line.trim_prefix("export ").split_once('=')?;
         (!name.contains('#')).then(|| (name.trim().to_owned(), words(value).join(" ")))
     };
     text.replace("\\\n", "").lines().filter_map(assignment).collect()

@@ -56,8 +56,7 @@ fn of_its_manager(cards: &[Card], card: &Card, bridge: &str) -> Result<BridgePla
     };
     if let Some(network_file) = state("/run/systemd/netif/links", "NETWORK_FILE=") {
         let iaid = netplan::iaid(&text_of(format!("/run/systemd/netif/leases/{}", card.index)));
-        let id =
-            network_file.strip_prefix("/run/systemd/network/10-netplan-").and_then(|it| it.strip_suffix(".network"));
+        let id = network_file.strip_circumfix("/run/systemd/network/10-netplan-", ".network");
         let has_other_cards =
             cards.iter().any(|it| it.index != card.index && it.link_type == "ether" && it.kind().is_none());
         if let Some(id) = id

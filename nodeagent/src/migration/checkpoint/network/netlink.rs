@@ -3,8 +3,8 @@
 
 use std::io;
 
-use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR};
-use netlink_sys::protocols::NETLINK_ROUTE;
+use libc::NETLINK_ROUTE;
+use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REQUEST};
 use netlink_sys::{Socket, SocketAddr};
 use rustix::io::Errno;
 
@@ -37,7 +37,7 @@ impl Object {
 
 /// Lists objects. The kernel's answers begin with a header like that of the request. A kernel that lacks the subsystem
 /// has none.
-pub(super) fn list(protocol: isize, request: u16, header: &[u8], attributes: &[u8]) -> io::Result<Vec<Object>> {
+pub(super) fn list(protocol: i32, request: u16, header: &[u8], attributes: &[u8]) -> io::Result<Vec<Object>> {
     let split = |body: Vec<u8>| {
         let (header, attributes) = body.split_at_checked(header.len())?;
         Some(Object { header: header.to_vec(), attributes: attributes.to_vec() })
@@ -56,7 +56,7 @@ pub(super) fn create(request: u16, body: &[u8]) -> io::Result<()> {
     ask(NETLINK_ROUTE, request, NLM_F_ACK | NLM_F_CREATE | NLM_F_APPEND, body).map(drop)
 }
 
-fn ask(protocol: isize, request: u16, flags: u16, body: &[u8]) -> io::Result<Vec<Vec<u8>>> {
+fn ask(protocol: i32, request: u16, flags: u16, body: &[u8]) -> io::Result<Vec<Vec<u8>>> {
     let (length, flags) = (16 + body.len() as u32, NLM_F_REQUEST | flags);
     let message = [&length.to_ne_bytes()[..], &request.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], body].concat();
     let socket = Socket::new(protocol)?;
@@ -68,7 +68,7 @@ fn ask(protocol: isize, request: u16, flags: u16, body: &[u8]) -> io::Result<Vec
         while let Some(&[l0, l1, l2, l3, k0, k1]) = rest.first_chunk() {
             let length = u32::from_ne_bytes([l0, l1, l2, l3]) as usize;
             let body = rest.get(16..length).ok_or(io::ErrorKind::InvalidData)?;
-            if matches!(u16::from_ne_bytes([k0, k1]), NLMSG_DONE | NLMSG_ERROR) {
+            if matches!(u16::from_ne_bytes([k0, k1]).into(), libc::NLMSG_DONE | libc::NLMSG_ERROR) {
                 let code = number(body, 0).cast_signed();
                 return if code < 0 { Err(io::Error::from_raw_os_error(-code)) } else { Ok(bodies) };
             }

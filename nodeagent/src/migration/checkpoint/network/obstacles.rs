@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::io;
 
-use netlink_sys::protocols::{NETLINK_ROUTE, NETLINK_XFRM};
+use libc::{NETLINK_ROUTE, NETLINK_XFRM};
 
 use super::netlink::{self, Object, attribute, number, text};
 use super::{firewall, objects, proc_net};

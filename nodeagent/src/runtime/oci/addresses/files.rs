@@ -53,7 +53,7 @@ impl<'a> Files<'a> {
     /// Returns the text without BOM, carriage returns and mark.
     pub fn read(&self, path: &str) -> Option<String> {
         let text = decode(&read_bytes(self.root, path)?);
-        Some(text.strip_prefix(MARK).unwrap_or(&text).to_owned())
+        Some(text.trim_prefix(MARK).to_owned())
     }
 
     /// Returns the paths that match a shell pattern, sorted.

@@ -9,7 +9,7 @@ pub(super) struct Section {
 pub(super) fn parse(text: &str) -> Vec<Section> {
     let mut sections = vec![Section::new("")];
     for line in text.lines() {
-        match line.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        match line.trim().strip_circumfix('[', ']') {
             Some(name) => sections.push(Section::new(name)),
             None => sections.last_mut().expect("there is a first section").body.extend([line, "\n"]),
         }

@@ -4,7 +4,6 @@
 //! Runs in `quorate-agent begin-system`, in the starter. Both steps are one task there, so no agent ever finds a
 //! container that was created and never started.
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, Write as _};
@@ -68,7 +67,7 @@ impl TwoStepPlan {
             pid_file: place.pid_file.clone(),
             runtime_log: place.runtime_log.clone(),
             netns: place.netns(),
-            group: unified.zip(group).map(|(found, name)| found.mount.join(name.strip_prefix("/").unwrap_or(&name))),
+            group: unified.zip(group).map(|(found, name)| found.mount.join(name.trim_prefix("/"))),
             numbers: system.folder.join(devices::NUMBERS),
             network,
         }
@@ -76,7 +75,7 @@ impl TwoStepPlan {
 
     /// Runs `create` for the bundle `config`, prepares the container, and replaces this process by the runtime that
     /// starts it. Returns only the reason of a failure. The starter then kills what was created.
-    pub fn carry_out(&self, create: &[OsString], config: &Path, after_create: impl FnOnce()) -> Result<Infallible> {
+    pub fn carry_out(&self, create: &[OsString], config: &Path, after_create: impl FnOnce()) -> Result<!> {
         if let Some(group) = &self.group {
             enable_controllers(group);
         }
@@ -90,7 +89,7 @@ impl TwoStepPlan {
             std::process::exit(created.code().unwrap_or(1));
         }
         after_create();
-        let Err(error) = self.prepare().and_then(|()| Err::<Infallible, _>(command(&self.start)?.exec().into()));
+        let Err(error) = self.prepare().and_then(|()| Err::<!, _>(command(&self.start)?.exec().into()));
         // The agent reports the last line of this log.
         let log = fs::File::options().append(true).create(true).open(&self.runtime_log);
         let _ = log.and_then(|mut log| writeln!(log, "{error:#}"));

@@ -120,7 +120,7 @@ fn foreign_folders(top: &Path, cluster: &str) -> Result<Vec<(VolumeId, PathBuf)>
 
 /// Reads all that an adoption needs to know of the copy in `folder`. Returns `None` for one that was never finished.
 fn read_copy(volume: u64, folder: &Path, top: &Path) -> Result<Option<FoundCopy>> {
-    let relative_folder = folder.strip_prefix(top).unwrap_or(folder);
+    let relative_folder = folder.trim_prefix(top);
     let Ok(data) = folder.join("data").metadata() else { return Ok(None) };
     let Some(born) = copy_files::born_of(relative_folder) else { return Ok(None) };
 
