@@ -59,7 +59,7 @@ struct Cached {
 
 impl State {
     fn holds_next_flush(&self) -> bool {
-        let has_data = || self.cached.iter().any(|write| write.new.len() > 16 * BLOCK_BYTES);
+        let has_data = || self.cached.iter().any(|write| write.new.len() >= 16 * BLOCK_BYTES);
         self.holds_flushes && !self.cached.is_empty() || self.has_seen_bitmap && has_data()
     }
 }

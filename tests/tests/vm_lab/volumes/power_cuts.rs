@@ -114,7 +114,8 @@ fn target_of_a_sync_loses_its_cache(lab: &VmLab) {
         target.run(&format!(
             "nft 'table inet lab {{ chain in {{ type filter hook input priority 0; tcp dport {{ {ports} }} drop; tcp sport {{ {ports} }} drop; }}; }}'"
         ));
-        at_once(&names, |name| write_mib(lab, name, "new", 20));
+        // DRBD writes its bitmap after each 16 MiB extent, and the disk recognizes only the second of those writes.
+        at_once(&names, |name| write_mib(lab, name, "new", 36));
         for name in names.iter().filter(|_| is_planted) {
             target.run(&format!("chattr -S {}/data", lab.copy_of(name)));
         }
