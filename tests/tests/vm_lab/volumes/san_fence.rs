@@ -33,8 +33,9 @@ impl<'a> Takeover<'a> {
     /// Gives node-1 its paths back, and time to send what it has queued.
     fn return_paths(&self) {
         self.lab.node("node-1").heal(&PATHS);
-        self.lab.node("node-1").run("until ! grep -qv running /sys/block/sd*/device/state; do sleep 1; done");
-        hold(12);
+        // multipathd can take two checks, 20 s apart, to use them again.
+        self.lab.await_paths("node-1", 2);
+        hold(5);
     }
 
     fn return_heartbeats(&self) {
@@ -121,6 +122,22 @@ fn new_holder_leaves_before_the_old_one_returns(lab: &VmLab) {
     takeover.return_heartbeats();
     takeover.judge();
     lab.boot("node-2");
+}
+
+/// multipathd still holds the paths for dead when the node gets its new key.
+fn node_starts_a_container_as_soon_as_it_returns(lab: &VmLab) {
+    let takeover = Takeover::after(lab, "prompt", "", |node| {
+        // Its checks are rarest after a quiet time. Reinstating a path starts one, which the cut leaves without an answer.
+        node.run("while multipathd show paths raw format %C | grep -qv /20; do sleep 1; done");
+        node.cut(&BOTH);
+        node.run("for path in /sys/block/sd*; do multipathd reinstate path ${path##*/}; done");
+    });
+    lab.node("node-1").heal(&PATHS);
+    lab.node("node-1").run("until ! grep -qv running /sys/block/sd*/device/state; do sleep 0.2; done");
+    takeover.return_heartbeats();
+    takeover.judge();
+    let closed = lab.events("container-closed").concat();
+    assert!(!closed.contains("could not start"), "{closed}");
 }
 
 fn array_reboots_with_its_keys(lab: &VmLab) {
@@ -216,6 +233,7 @@ fn san_takes_no_late_write_of_a_node_that_is_cut_off() {
 #[ignore = "tests/group san-fence"]
 fn san_takes_no_late_write_of_a_node_that_returns() {
     let stories = stories![
+        node_starts_a_container_as_soon_as_it_returns,
         paused_node_gets_a_new_key_before_it_unmounts,
         node_is_preempted_while_it_writes_and_adds_a_path,
         new_holder_leaves_before_the_old_one_returns,

@@ -147,6 +147,7 @@ impl Array for RealArray {
             // One refused write fails a file system, so a path that is down must not return by itself.
             lun.tell_path(if paths.contains(&path.name) { "reinstate" } else { "fail" }, &path.name);
         }
+        lun.await_checks(paths);
         // An earlier agent may have ended while it shut a gate.
         lun.tell_map("restorequeueing");
         self.paths = None;
