@@ -71,8 +71,8 @@ fn unsafe_luns_are_refused_and_left_as_they_are(lab: &VmLab) {
         node.run(&on_spare("--in --read-keys")).contains("NO registered reservation keys").then_some(())
     });
 
-    // Its header outlasts another use.
-    node.run(&format!("mkswap -f {SPARE_LUN} 2>&1"));
+    // Its header outlasts another use. udev may have mapped its partition, which keeps the device busy.
+    node.run(&format!("udevadm settle; kpartx -d $(realpath {SPARE_LUN}); mkswap -f {SPARE_LUN} 2>&1"));
     assert_refuses(lab, SPARE_LUN, "it holds data of type swap");
 }
 
