@@ -360,6 +360,8 @@ impl World {
                     Care::FailOver => Command::FailOver { container, target: None },
                 }
             }
+            // The judge of histories sees no `Apply`, so none may create a container that it follows.
+            Ask::Apply { name, .. } if **name == *super::moves::MOVER && self.container(name).is_none() => return None,
             Ask::Apply { name, memory_mib, restart } => {
                 let change = if *restart { ChangeOfSpec::ByRestart } else { ChangeOfSpec::AtNextStart };
                 let spec = Arc::new(spec(name, *memory_mib, OnQuorumLoss::Stop, None)?);

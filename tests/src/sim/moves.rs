@@ -110,6 +110,9 @@ pub(crate) enum Begins {
     ButFails,
 }
 
+/// The container whose spec changes during its moves.
+pub(super) const MOVER: &str = "mover";
+
 /// In some seeds the nodes have CRIU, containers move often, and CRIU fails now and then.
 pub(crate) fn live_moves(chance: &mut Chance, layout: &Layout, length: u64, schedule: &mut Vec<Timed>) {
     if !chance.one_in(4) {
@@ -119,7 +122,7 @@ pub(crate) fn live_moves(chance: &mut Chance, layout: &Layout, length: u64, sche
     let mut add = |at: SimTime, action: Action| schedule.push(Timed { at, action });
     nodes.iter().for_each(|node| add(MS, Action::Criu(*node, Criu::Works)));
     add(2 * SECOND, Action::Ask { client: 0, ask: Ask::PreferLive });
-    let mover: Arc<str> = "mover".into();
+    let mover: Arc<str> = MOVER.into();
     let create = Ask::Create { name: mover.clone(), memory_mib: 64, policy: OnQuorumLoss::Stop, preferred: None };
     add(2 * SECOND, Action::Ask { client: 0, ask: create });
     let mut at = 3 * SECOND;
