@@ -162,48 +162,19 @@ fn writer(turn: &Turn<'_>, (storage, home): &StorageLocation) -> Option<NodeId> 
 mod tests {
     use std::sync::Arc;
 
-    use super::super::{Loops, Observations, Order, Reply, Ticket};
+    use super::super::tests::Seen;
+    use super::super::{Loops, Order, Reply, Ticket};
     use super::*;
+    use crate::NodeReport;
     use crate::test_cluster::{TestCluster, spec};
-    use crate::{Alarm, MemberId, NodeReport};
 
     const LATE: NodeId = NodeId(3);
-
-    /// All nodes are connected, but for this one.
-    struct Without(Option<NodeId>);
-
-    impl Observations for Without {
-        fn leader(&self) -> MemberId {
-            MemberId(1)
-        }
-        fn lag(&self, _: MemberId) -> Option<u64> {
-            Some(0)
-        }
-        fn wants_to_vote(&self, _: MemberId) -> bool {
-            true
-        }
-        fn is_being_removed(&self, _: MemberId) -> bool {
-            false
-        }
-        fn all_read(&self, _: &State, _: u32) -> bool {
-            true
-        }
-        fn is_connected(&self, node: NodeId) -> bool {
-            self.0 != Some(node)
-        }
-        fn is_suspect(&self, _: NodeId) -> bool {
-            false
-        }
-        fn alarms(&self, _: &State) -> Vec<Alarm> {
-            Vec::new()
-        }
-    }
 
     /// Runs the loops for half a minute, and returns the writes of definitions that they have begun.
     fn writes(story: &mut TestCluster, loops: &mut Loops, absent: Option<NodeId>) -> Vec<Ticket> {
         let mut tickets = Vec::new();
         for _ in 0..30 {
-            for order in loops.step(&story.state, &Without(absent), story.now) {
+            for order in loops.step(&story.state, &Seen { absent, panics: false }, story.now) {
                 if let Order::Start(ticket, Task::WriteDefinitions { .. }) = order {
                     tickets.push(ticket);
                 }

@@ -9,8 +9,14 @@ use crate::planner::MissingTemplate;
 use crate::test_cluster::*;
 use crate::{Channel, Command, MemberId, NodeId, Severity};
 
-/// All is well, but for a panic when alarms are asked for, if that is `true`.
-pub(super) struct Seen(pub bool);
+/// By default all is well.
+#[derive(Default)]
+pub(super) struct Seen {
+    /// Panics when alarms are asked for.
+    pub panics: bool,
+    /// The one node that is not connected.
+    pub absent: Option<NodeId>,
+}
 
 impl Observations for Seen {
     fn leader(&self) -> MemberId {
@@ -28,14 +34,14 @@ impl Observations for Seen {
     fn all_read(&self, _: &State, _: u32) -> bool {
         true
     }
-    fn is_connected(&self, _: NodeId) -> bool {
-        true
+    fn is_connected(&self, node: NodeId) -> bool {
+        self.absent != Some(node)
     }
     fn is_suspect(&self, _: NodeId) -> bool {
         false
     }
     fn alarms(&self, _: &State) -> Vec<Alarm> {
-        assert!(!self.0, "a bug");
+        assert!(!self.panics, "a bug");
         vec![AlarmKind::NODE_DOWN.about("node-1", crate::AlarmText::new("node-1 is down"))]
     }
 }
@@ -70,15 +76,15 @@ fn refusing(seen: &Seen) -> (usize, Vec<String>) {
 
 #[test]
 fn refusal_or_panic_is_shown_and_holds_up_nothing_else() {
-    assert_eq!(refusing(&Seen(false)), (5, vec!["the leader cannot record a notification: no".to_owned()]));
+    assert_eq!(refusing(&Seen::default()), (5, vec!["the leader cannot record a notification: no".to_owned()]));
     let bug = "the leader cannot decide about incidents: it has a bug; see its log, and report that";
-    assert_eq!(refusing(&Seen(true)), (5, vec![bug.to_owned()]));
+    assert_eq!(refusing(&Seen { panics: true, absent: None }), (5, vec![bug.to_owned()]));
 }
 
 #[test]
 fn loops_without_work_set_no_timer() {
     let (story, mut loops) = (TestCluster::with_nodes(2), Loops::default());
-    assert_eq!(loops.step(&story.state, &Seen(false), story.now), []);
+    assert_eq!(loops.step(&story.state, &Seen::default(), story.now), []);
     assert_eq!(loops.next_due(&story.state), None);
 }
 
@@ -86,12 +92,15 @@ fn loops_without_work_set_no_timer() {
 fn task_of_a_changed_subject_is_cancelled_and_its_late_result_ignored() {
     let (mut story, mut loops) = (TestCluster::with_nodes(1), Loops::default());
     ping(&mut story, "monitor", "old");
-    let Some(Order::Start(ticket, _)) = loops.step(&story.state, &Seen(false), story.now).pop() else {
+    let Some(Order::Start(ticket, _)) = loops.step(&story.state, &Seen::default(), story.now).pop() else {
         panic!("no ping")
     };
     ping(&mut story, "monitor", "new");
-    assert_eq!(loops.step(&story.state, &Seen(false), story.now + Span::millis(300)), [Order::Cancel(ticket.clone())]);
-    assert_eq!(loops.step(&story.state, &Seen(false), story.now + Span::millis(600)).len(), 1);
+    assert_eq!(
+        loops.step(&story.state, &Seen::default(), story.now + Span::millis(300)),
+        [Order::Cancel(ticket.clone())]
+    );
+    assert_eq!(loops.step(&story.state, &Seen::default(), story.now + Span::millis(600)).len(), 1);
     loops.finish(ticket, &Err(Failure::Refused("late".to_owned())), &story.state, story.now);
     assert!(loops.hindrances().is_empty());
 }
@@ -128,7 +137,7 @@ fn each_node_copies_one_template_at_a_time() {
         let mut turn = Turn {
             state: &story.state,
             now: story.now,
-            seen: &Seen(false),
+            seen: &Seen::default(),
             entries: &mut entries,
             started,
             waits,

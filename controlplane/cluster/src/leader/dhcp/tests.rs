@@ -66,7 +66,7 @@ impl Office {
     fn requests(&mut self, seconds: u32, granted: Option<u8>) -> Vec<LeaseRequest> {
         let (Office { story, loops, .. }, mut requests) = (self, Vec::new());
         for _ in 0..seconds {
-            let mut orders = loops.step(&story.state, &Seen(false), story.now);
+            let mut orders = loops.step(&story.state, &Seen::default(), story.now);
             while let Some(order) = orders.pop() {
                 let Order::Start(ticket, task) = order else { continue };
                 let result = match task {
