@@ -37,7 +37,11 @@ pub fn debian_with_postgres_moves_live(lab: &VmLab) {
         let before = started();
         for _ in 0..2 {
             let target = other(lab.node_of("db"));
-            lab.ctl("container move db --live");
+            // On a busy machine the journal can have an unread message. The manual says to try again then.
+            let is_of_the_moment =
+                |tried: &Result<_, String>| tried.as_ref().is_err_and(|it| it.contains("was unread"));
+            let mut tries = (0..3).map(|_| lab.try_ctl("container move db --live"));
+            tries.find(|tried| !is_of_the_moment(tried)).expect("one of three tries meets no message").expect("moved");
             assert_eq!(lab.node_of("db"), target);
             writer.await_more(20);
         }
