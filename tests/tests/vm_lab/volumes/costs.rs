@@ -57,9 +57,13 @@ fn deleted_files_cost_few_flushes_and_their_space_comes_back(lab: &VmLab) {
     let data = run_idle(lab, "mail");
     lab.run_load(COSTLY, &data, "files", 4_000);
     let (with_files, flushes_before) = (allocated_mib(lab, "mail"), lab.disk("node-2", COSTLY).flushes());
+    // Writes that arrive during a flush share the next one. An emulated processor decrypts too few in 5 ms, and their number
+    // varies with its speed. A flush for each hole would still show as 500 in this time.
+    lab.disk("node-2", COSTLY).charge_for_flushes(Duration::from_millis(20));
     lab.run_load(COSTLY, &data, "remove", 4_000);
     hold(10);
     let flushes = lab.disk("node-2", COSTLY).flushes() - flushes_before;
+    lab.disk("node-2", COSTLY).charge_for_flushes(Duration::from_millis(5));
     println!("2,000 deletions: {flushes} flushes");
     assert!(flushes < 200);
 
