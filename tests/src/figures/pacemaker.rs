@@ -122,7 +122,13 @@ fn sample(
     let set_up = || {
         setup.start(lab, leader, writers);
         clock::hold(SETTLE);
-        others_are_on() && setup.leader(lab) == leader.name && running(victim) == writers.len()
+        if !others_are_on() {
+            lab.note("a healthy machine was fenced before the cut");
+            return false;
+        }
+        let (leading, count) = (setup.leader(lab), running(victim));
+        lab.note(&format!("before the cut, {leading} leads and {count} containers run on {}", victim.name));
+        leading == leader.name && count == writers.len()
     };
     let times = std::thread::scope(|scope| {
         let work = scope.spawn(|| {
