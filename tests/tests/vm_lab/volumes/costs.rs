@@ -1,5 +1,5 @@
-//! Tests the cost of writes and deletions on a mirror. The tests count flushes, because unlike times those are the same
-//! under emulation.
+//! Tests the cost of writes and deletions on a mirror. The tests count flushes, because emulation changes those less
+//! than times.
 
 use tests::vm_lab::hold;
 
