@@ -223,7 +223,7 @@ impl AgentOptions {
     fn run_dir(&self) -> PathBuf {
         // The agent may still run with an earlier version of a file that is broken now.
         let file =
-            self.config.as_deref().map(Options::read).transpose().inspect_err(|error| eprintln!("warning: {error}"));
+            self.config.as_deref().map(Options::read).transpose().inspect_err(|error| guard::say!("warning: {error}"));
         let given = Options { state_dir: self.state_dir.clone(), run_dir: self.run_dir.clone(), ..Options::default() };
         config::run_dir(&given.over(file.ok().flatten().unwrap_or_default()))
     }
@@ -233,7 +233,7 @@ pub fn main() -> ExitCode {
     match carry_out(Arguments::parse().order) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("quorate-agent: {error:#}");
+            guard::say!("quorate-agent: {error:#}");
             let cause = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
             let lacks_directory = cause.is_some_and(|cause| cause.is::<NoDirectory>());
             if lacks_directory { NoDirectory::EXIT_CODE.into() } else { ExitCode::FAILURE }

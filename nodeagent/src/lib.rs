@@ -3,6 +3,7 @@
 //!
 //! `containers` and `tasks` do that with the drivers: `runtime`, `migration`, `storage`, `network` and `host`. Each module
 //! uses only those below it in this list.
+#![cfg_attr(not(test), deny(clippy::print_stderr, reason = "`eprintln!` panics if the log is full; use `guard::say!`"))]
 
 pub mod cli;
 pub mod agent;

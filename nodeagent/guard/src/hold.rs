@@ -14,7 +14,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         // Errors go to the container's log, because people look there for missing output.
         Err(error) => {
-            eprintln!("quorate-console: {error}");
+            guard::say!("quorate-console: {error}");
             ExitCode::FAILURE
         }
     }

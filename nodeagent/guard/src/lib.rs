@@ -4,6 +4,7 @@
 //! process that workloads are born from), `starter` (how the agent speaks to it). `console` and `relay` are other
 //! processes that outlive the agent.
 //! Absent: async code, threads, allocation once the loop runs, decisions about leases.
+#![deny(clippy::print_stderr, reason = "`eprintln!` panics if the log is full; use `say!`")]
 
 pub mod cgroup;
 mod config;
@@ -27,6 +28,15 @@ pub use config::{CgroupChoice, Config, GuardError, NamespaceChoice};
 pub use slot::{FencingClass, IncarnationState, NamespaceState, PauseState, Slot, SlotError, SlotState, Terms};
 pub use switch::run_guard;
 pub use sys::{become_realtime, boottime_ns};
+
+/// Prints a line to the standard error, or drops it if the log is full. `eprintln!` would panic then, and the death of
+/// a guard kills its workloads.
+#[macro_export]
+macro_rules! say {
+    ($($words:tt)*) => {{
+        let _ = std::io::Write::write_fmt(&mut std::io::stderr(), format_args!("{}\n", format_args!($($words)*)));
+    }};
+}
 
 /// Fate of a workload when the lease of its node ends. The numbers travel in the slot and on the socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -42,7 +42,7 @@ fn main() -> ExitCode {
     let order = match parse(std::env::args_os().skip(1)) {
         Ok(order) => order,
         Err(problem) => {
-            eprintln!("quorate-guard: {problem}\nTry `quorate-guard --help`.");
+            guard::say!("quorate-guard: {problem}\nTry `quorate-guard --help`.");
             return ExitCode::from(2);
         }
     };
@@ -54,7 +54,7 @@ fn main() -> ExitCode {
         Order::SelfTest { slot } => match selftest::run(slot.as_deref().map(AsRef::as_ref)) {
             Ok(()) => ExitCode::SUCCESS,
             Err(problem) => {
-                eprintln!("quorate-guard: self-test: {problem}");
+                guard::say!("quorate-guard: self-test: {problem}");
                 ExitCode::FAILURE
             }
         },
@@ -66,7 +66,7 @@ fn main() -> ExitCode {
                 text.push_str(&format!(": {deeper}"));
                 cause = deeper.source();
             }
-            eprintln!("quorate-guard: {text}");
+            guard::say!("quorate-guard: {text}");
             ExitCode::FAILURE
         }
     }

@@ -231,7 +231,7 @@ fn log_pipe(slot: &Slot, state_dir: &Path, mut notes: fs::File) {
         pending.retain_mut(|record| !record.is_written(slot, state_dir));
         // Printing comes last, because the reader of the log may hang.
         if let Some(note) = told {
-            say(&note.line());
+            crate::say!("quorate-guard: {}", note.line());
         }
     }
 }
@@ -246,9 +246,9 @@ impl PendingRecords {
         let PendingRecords { incarnation, line, bit, failed } = self;
         if let Err(error) = append(state_dir, *incarnation, line) {
             if !std::mem::replace(failed, true) {
-                say(&format!(
-                    "ERROR incarnation {incarnation}: its record cannot be written yet, trying again: {error}"
-                ));
+                crate::say!(
+                    "quorate-guard: ERROR incarnation {incarnation}: its record cannot be written yet, trying again: {error}"
+                );
             }
             return false;
         }
@@ -257,10 +257,6 @@ impl PendingRecords {
         }
         true
     }
-}
-
-fn say(line: &str) {
-    let _ = writeln!(io::stderr(), "quorate-guard: {line}");
 }
 
 fn file_of(state_dir: &Path, incarnation: u64) -> PathBuf {

@@ -25,8 +25,8 @@ impl Watchdog {
         // SAFETY: this request takes and gives one int.
         match unsafe { ioctl(&device, Updater::<SET_TIMEOUT, c_int>::new(&mut seconds)) } {
             Ok(()) if seconds == TIMEOUT_S => {}
-            Ok(()) => eprintln!("quorate-guard: INFO {} resets this machine after {seconds} s", path.display()),
-            Err(error) => eprintln!(
+            Ok(()) => crate::say!("quorate-guard: INFO {} resets this machine after {seconds} s", path.display()),
+            Err(error) => crate::say!(
                 "quorate-guard: WARN {} keeps the timeout it has, {TIMEOUT_S} s were refused: {error}",
                 path.display()
             ),

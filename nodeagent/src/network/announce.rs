@@ -42,7 +42,7 @@ pub fn run(plan: &PlugPlan) -> io::Result<()> {
                 let until = (began + round).min(Instant::now() + turn);
                 let Some(conflict) = prober.listen(until)? else { continue };
                 if defended.is_none_or(|at| at.elapsed() >= DEFENCE_EVERY) {
-                    eprintln!("quorate-agent: {conflict} claims {address}, which is assigned here");
+                    guard::say!("quorate-agent: {conflict} claims {address}, which is assigned here");
                     prober.announce()?;
                     *defended = Some(Instant::now());
                 }

@@ -143,7 +143,7 @@ pub fn run(plan: &PlugPlan) -> anyhow::Result<()> {
                 own.add_route(index, route).with_context(|| format!("add the route to {}/{}", route.to, route.prefix));
             match added {
                 // A wrong route of a DHCP server is no reason not to start.
-                Err(error) if route.prefix > 0 => eprintln!("quorate-agent: {error:#}"),
+                Err(error) if route.prefix > 0 => guard::say!("quorate-agent: {error:#}"),
                 added => added?,
             }
         }
@@ -153,7 +153,7 @@ pub fn run(plan: &PlugPlan) -> anyhow::Result<()> {
     }
     // A failure to announce again is no reason not to start.
     if let Err(error) = announce::spawn(plan) {
-        eprintln!("quorate-agent: announce again: {error}");
+        guard::say!("quorate-agent: announce again: {error}");
     }
     Ok(())
 }

@@ -75,7 +75,7 @@ impl Init<'_> {
                 Ok(None) => return,
                 Ok(Some(Ok(request))) => self.serve(token, request),
                 Ok(Some(Err(malformed))) | Err(malformed) => {
-                    eprintln!("quorate-guard: starter: connection closed: {malformed}");
+                    crate::say!("quorate-guard: starter: connection closed: {malformed}");
                     connection.closed = true;
                     return;
                 }

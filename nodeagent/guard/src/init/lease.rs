@@ -68,7 +68,7 @@ impl Init<'_> {
         let is_overdue = self.freeze_due_ns().is_some_and(|due| due <= now);
         self.overdue_since = is_overdue.then(|| self.overdue_since.unwrap_or(now));
         if self.overdue_since.is_some_and(|since| now >= since + GUARD_WAKES_NS) {
-            eprintln!("quorate-guard: ERROR the pause workloads were not frozen in time, so they are killed");
+            crate::say!("quorate-guard: ERROR the pause workloads were not frozen in time, so they are killed");
             std::process::exit(1);
         }
     }

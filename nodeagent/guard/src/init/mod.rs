@@ -76,7 +76,7 @@ pub(crate) struct Groups {
 /// Becomes the init. Never returns.
 pub(crate) fn live(birth: Birth, slot: &Slot) -> ! {
     if let Err(error) = namespace::set_up(&birth) {
-        eprintln!("quorate-guard: ERROR namespace for {} workloads: {error}", birth.greeting.policy.word());
+        crate::say!("quorate-guard: ERROR namespace for {} workloads: {error}", birth.greeting.policy.word());
         std::process::exit(1);
     }
     let _ = rustix::io::write(&birth.ready, b"r");

@@ -36,7 +36,7 @@ impl Switch {
                 }
             }
             if boottime_ns() > until {
-                eprintln!(
+                crate::say!(
                     "quorate-guard: ERROR a workload is still alive after its kill; the watchdog will reset this machine"
                 );
                 std::process::exit(1);
@@ -69,7 +69,7 @@ impl Switch {
     /// Replaces this process by the binary on disk, if that one passes its self-test with this slot.
     pub(super) fn reexec(&mut self) {
         let refuse = |reason: &dyn std::fmt::Display| {
-            eprintln!("quorate-guard: WARN keeps running the old binary: {reason}");
+            crate::say!("quorate-guard: WARN keeps running the old binary: {reason}");
             self.slot.reexec_answered(true);
         };
         let program = match std::env::current_exe() {

@@ -291,7 +291,7 @@ impl Switch {
             let mut proving = self.guarded(PROVING);
             match self.bear(&proving, Policy::Stop) {
                 Ok(init) => proving.inits[Policy::Stop as usize] = Some(init),
-                Err(error) => eprintln!("quorate-guard: ERROR namespace for proofs: {error}"),
+                Err(error) => crate::say!("quorate-guard: ERROR namespace for proofs: {error}"),
             }
             self.proving = proving;
         }
@@ -300,7 +300,9 @@ impl Switch {
     fn guarded(&self, incarnation: u64) -> GuardedIncarnation {
         let tree = self.cgroup_root.as_ref().and_then(|root| {
             Tree::create(root, incarnation)
-                .inspect_err(|error| eprintln!("quorate-guard: WARN no cgroups for incarnation {incarnation}: {error}"))
+                .inspect_err(|error| {
+                    crate::say!("quorate-guard: WARN no cgroups for incarnation {incarnation}: {error}")
+                })
                 .ok()
         });
         let interfaces = network::group_of(&self.config.run_dir, incarnation);

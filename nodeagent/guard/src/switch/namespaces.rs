@@ -56,7 +56,7 @@ impl Switch {
                 }
             }
             Err(error) => {
-                eprintln!("quorate-guard: ERROR namespace for {} workloads: {error}", policy.word());
+                crate::say!("quorate-guard: ERROR namespace for {} workloads: {error}", policy.word());
                 self.slot.write(at + entry::NAMESPACE + which, NamespaceState::Failed as u64);
             }
         }

@@ -74,7 +74,7 @@ impl Interfaces {
 impl Pauses {
     /// Takes over after a re-execution. What a dead guard has left is killed.
     pub(super) fn inherit(slot: &Slot, root: &Path, run_dir: &Path) -> Option<Pauses> {
-        let freezer = Freezer::create(root).inspect_err(|error| eprintln!("quorate-guard: WARN no freezer: {error}"));
+        let freezer = Freezer::create(root).inspect_err(|error| crate::say!("quorate-guard: WARN no freezer: {error}"));
         let init = slot.pause_init().and_then(|(pid, _)| adopt_init(pid, slot.read(word::INIT_TICKS), Policy::Pause));
         let state = slot.pause_state();
         let wanted = if matches!(state, PauseState::Runs { .. }) { Change::SwitchOn } else { Change::SwitchOff };
@@ -204,7 +204,7 @@ impl Switch {
             (PauseState::Nothing, None) if slot.can_pause() && now > pauses.born_at + BIRTHS_APART_NS => {
                 pauses.born_at = now;
                 if let Err(error) = self.bear_for_pauses(incarnation) {
-                    eprintln!("quorate-guard: ERROR namespace for pause workloads: {error}");
+                    crate::say!("quorate-guard: ERROR namespace for pause workloads: {error}");
                     self.slot.cannot_pause();
                 }
                 return now + SWEEP_NS;

@@ -129,7 +129,7 @@ impl Switch {
                 self.rehearsal.since = now;
                 self.rehearsal.guarded = Some(guarded);
             }
-            Err(error) => eprintln!("quorate-guard: ERROR rehearsal of a kill: {error}"),
+            Err(error) => crate::say!("quorate-guard: ERROR rehearsal of a kill: {error}"),
         }
     }
 

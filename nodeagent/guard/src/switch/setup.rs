@@ -38,7 +38,7 @@ pub(super) fn usable_cgroup_root(config: &Config, hierarchy: Option<&Hierarchy>)
         CgroupChoice::Auto => cgroup::default_root(hierarchy?, &config.run_dir),
     };
     root.and_then(|root| selftest::cgroup_kill(&root).map(|()| root))
-        .inspect_err(|error| eprintln!("quorate-guard: INFO cgroup.kill does not work here: {error}"))
+        .inspect_err(|error| crate::say!("quorate-guard: INFO cgroup.kill does not work here: {error}"))
         .ok()
 }
 
@@ -49,7 +49,7 @@ pub(super) fn namespace_facts(choice: NamespaceChoice) -> u64 {
         NamespaceChoice::Auto => match selftest::namespaces(true) {
             Ok(_) => facts::PID_NAMESPACE | facts::USER_NAMESPACE,
             Err(error) => {
-                eprintln!(
+                crate::say!(
                     "quorate-guard: WARN pid namespaces do not work here, so this node has fencing class F0: {error}"
                 );
                 0

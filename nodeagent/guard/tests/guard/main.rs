@@ -10,6 +10,7 @@ mod stories;
 mod successors;
 
 use std::ffi::OsString;
+use std::io::{Read as _, Write as _};
 use std::path::Path;
 use std::process::Command;
 
@@ -413,6 +414,27 @@ fn the_guard_becomes_its_new_binary_without_touching_a_workload() {
     rig.slot.latch(1).expect("latch");
     until("the new life still ends it", || rig.slot.incarnation(1).expect("known").ended);
     assert!(processes_with(&rig.marker).is_empty());
+}
+
+#[test]
+fn full_log_ends_neither_the_guard_nor_a_workload() {
+    let mut rig = Rig::new("full-log");
+    rig.kill_guard();
+    let log = rig.folder.join("guard.log");
+    std::fs::remove_file(&log).expect("remove");
+    std::os::unix::fs::symlink("/dev/full", &log).expect("a link");
+    // The guard warns of a device that refuses its timeout.
+    (rig.guard, rig.slot) = launch(&rig.folder, None, &["--watchdog", "/dev/null"]);
+    rig.incarnation(1);
+    let id = rig.start(&mut rig.client(Policy::Stop, 1), 1, TICKING);
+
+    // The starter, whose death ends the workloads, reports a malformed request.
+    let mut connection = rig.client(Policy::Stop, 1).handle().expect("a socket");
+    connection.write_all(&[0xff; 8]).expect("write");
+    connection.read_to_end(&mut Vec::new()).expect("it is closed");
+    let tasks = rig.client(Policy::Stop, 1).list().expect("the starter lives");
+    assert_eq!(tasks[0].id, id);
+    assert!(!processes_with(&rig.marker).is_empty());
 }
 
 #[test]

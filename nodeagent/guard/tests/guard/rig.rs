@@ -40,7 +40,9 @@ impl Drop for Rig {
         }
         // The files of a failed test are kept for a look.
         if std::thread::panicking() {
-            eprintln!("{}", std::fs::read_to_string(self.folder.join("guard.log")).unwrap_or_default());
+            // One test logs to /dev/full, which has no end.
+            let log = Some(self.folder.join("guard.log")).filter(|log| log.is_file());
+            eprintln!("{}", log.and_then(|log| std::fs::read_to_string(log).ok()).unwrap_or_default());
         } else {
             let _ = std::fs::remove_dir_all(&self.folder);
         }

@@ -185,7 +185,7 @@ pub fn run(plan: &DumpPlan) -> anyhow::Result<()> {
     if let Err(error) =
         plugged.and_then(|()| backlog::deliver(&plan.run_dir, &plan.leaf, &[frames, arrived()].concat()))
     {
-        eprintln!("quorate-agent: connect {} again: {error}", plan.leaf);
+        guard::say!("quorate-agent: connect {} again: {error}", plan.leaf);
     }
     fs::write(plan.group.join("cgroup.freeze"), "0").inspect_err(|_| kill(&plan.group)).context("thaw")?;
     Ok(mark.set_len(0)?)

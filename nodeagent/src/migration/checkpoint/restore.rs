@@ -203,7 +203,7 @@ fn let_run(plan: &RestorePlan, pid: i32, network: &File, users: Option<&OwnUsers
 /// Logs a failure that is no reason to lose the container's memory.
 fn complain(doing: &str, outcome: io::Result<()>) {
     if let Err(error) = outcome {
-        eprintln!("quorate-agent: {doing}: {error}");
+        guard::say!("quorate-agent: {doing}: {error}");
     }
 }
 

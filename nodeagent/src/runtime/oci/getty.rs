@@ -44,7 +44,7 @@ impl GettyPlan {
     /// Releases the console of a container that is created and not yet started. It boots even if that fails.
     pub fn release_console(&self) {
         if let Err(error) = fs::read_to_string(&self.pid_file).and_then(|pid| release_terminal(pid.trim())) {
-            eprintln!("quorate-agent: release the console for logins: {error}");
+            guard::say!("quorate-agent: release the console for logins: {error}");
         }
     }
 }

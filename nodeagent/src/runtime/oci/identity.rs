@@ -124,7 +124,7 @@ impl Identity {
     pub(super) fn write_or_complain(&self) {
         let complain = |what: &str, written: io::Result<()>| {
             if let Err(error) = written {
-                eprintln!("quorate-agent: write {what} of the system: {error}");
+                guard::say!("quorate-agent: write {what} of the system: {error}");
             }
         };
         let former = self.former_name.clone().or_else(|| self.name_in_hosts());

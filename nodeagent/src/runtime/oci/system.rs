@@ -144,7 +144,7 @@ pub fn begin(plan: &BootPlan, runtime: &[OsString]) -> Result<!> {
         identity.write_or_complain();
     }
     if let Err(error) = identity::name_host(&plan.root, &plan.config) {
-        eprintln!("quorate-agent: read the system's host name: {error}");
+        guard::say!("quorate-agent: read the system's host name: {error}");
     }
     let getty = plan.getty.as_ref().filter(|_| getty::is_on_console(&plan.root));
     if let Some(birth) = &plan.birth {

@@ -143,7 +143,7 @@ impl IdmapPlan {
         let target = self.folder.join(ROOT);
         // The container starts all the same, for example on a full storage.
         let complain =
-            |error: &io::Error| eprintln!("quorate-agent: keep the hard links of its template together: {error}");
+            |error: &io::Error| guard::say!("quorate-agent: keep the hard links of its template together: {error}");
         let is_due =
             self.boots && hard_links::release(&self.changes, &self.layers).inspect_err(complain).unwrap_or(false);
         match mount("overlay", &target, "overlay", MountFlags::empty(), options.as_c_str()) {

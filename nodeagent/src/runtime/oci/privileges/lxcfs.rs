@@ -84,11 +84,11 @@ pub fn serve(plan: &LxcfsPlan) -> Result<()> {
     loop {
         let began = Instant::now();
         if let Some(Ok(end)) = lxcfs.as_mut().map(Child::wait) {
-            eprintln!("quorate-agent: lxcfs has ended ({end}) and is started again");
+            guard::say!("quorate-agent: lxcfs has ended ({end}) and is started again");
         }
         let _ = unmount(&plan.folder, UnmountFlags::DETACH);
         std::thread::sleep(STARTS_APART.saturating_sub(began.elapsed()));
-        let complain = |error: &anyhow::Error| eprintln!("quorate-agent: start lxcfs again: {error:#}");
+        let complain = |error: &anyhow::Error| guard::say!("quorate-agent: start lxcfs again: {error:#}");
         lxcfs = mounted_by(&mut command, &plan.folder).inspect_err(complain).ok();
         if lxcfs.is_some() {
             let _ = replace_files(plan).inspect_err(complain);

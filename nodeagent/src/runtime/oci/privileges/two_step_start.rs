@@ -80,7 +80,7 @@ impl TwoStepPlan {
             enable_controllers(group);
         }
         if let Err(error) = lxcfs::provide(&self.numbers, &self.pid_file, config) {
-            eprintln!("quorate-agent: this system sees the memory and load of its node: {error:#}");
+            guard::say!("quorate-agent: this system sees the memory and load of its node: {error:#}");
         }
         lift_shared_limits();
         let created = command(create)?.status().context("run the runtime")?;
