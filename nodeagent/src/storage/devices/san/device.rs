@@ -19,9 +19,9 @@ use crate::storage::block::{device, loop_device, mapper, registrations};
 use crate::storage::error::{DeviceError, Result};
 
 const MULTIPATHD_ANSWERS_WITHIN: Duration = Duration::from_secs(20);
-/// multipathd checks a reinstated path at its next tick, which comes once a second.
+/// From version 0.11 on, multipathd checks a reinstated path at its next tick, which comes once a second.
 const CHECKED_WITHIN: Duration = Duration::from_millis(1_500);
-/// Number of times that it is asked to check again.
+/// Number of waits for a check. Together they outlast the 5 s between the checks of older versions.
 const CHECKS_MAX: u32 = 4;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -159,13 +159,13 @@ impl Device {
     /// Waits a few seconds until multipathd has found these reinstated paths alive. Its first check after an outage can
     /// fail. It then fails the path again, and does not queue writes until its next check, up to 20 s later.
     pub fn await_checks(&self, paths: &[String]) {
-        for _ in 0..CHECKS_MAX {
+        for waits_left in (0..=CHECKS_MAX).rev() {
             let mut faulty = self.faulty_paths();
             faulty.retain(|path| paths.contains(path));
-            if faulty.is_empty() {
+            faulty.iter().for_each(|path| self.tell_path("reinstate", path));
+            if faulty.is_empty() || waits_left == 0 {
                 return;
             }
-            faulty.iter().for_each(|path| self.tell_path("reinstate", path));
             std::thread::sleep(CHECKED_WITHIN);
         }
     }
@@ -173,8 +173,8 @@ impl Device {
     /// Returns the paths that have failed multipathd's last check; none if it does not answer.
     fn faulty_paths(&self) -> Vec<String> {
         let listed = self.map.as_ref().and_then(|_| multipathd(&["show", "paths", "raw", "format", "%d,%T"]).ok());
-        let lines = listed.iter().flat_map(|text| text.lines());
-        lines.filter_map(|line| line.trim().strip_suffix(",faulty")).map(str::to_owned).collect()
+        let states = listed.iter().flat_map(|text| text.lines()).filter_map(|line| line.trim().split_once(','));
+        states.filter(|(_, state)| ["faulty", "i/o timeout"].contains(state)).map(|(path, _)| path.to_owned()).collect()
     }
 
     /// Whether something on this node has it mounted or mapped. The mapping of a partition counts only if that is in use.
