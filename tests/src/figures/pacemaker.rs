@@ -121,6 +121,7 @@ fn sample(
     let others_are_on = || lab.all_but(victim).iter().all(|machine| machine.vm.is_on());
     let set_up = || {
         setup.start(lab, leader, writers);
+        lab.note(&format!("{} is set up", setup.name()));
         clock::hold(SETTLE);
         if !others_are_on() {
             lab.note("a healthy machine was fenced before the cut");
@@ -146,7 +147,11 @@ fn sample(
                 let outcome = || if others_are_on() { first().map(Some) } else { Some(None) };
                 within(PATIENCE, &format!("{writer} writes again"), outcome)
             };
-            Some((cut, writers.iter().zip(epochs).map(first_elsewhere).collect::<Option<Vec<_>>>()?))
+            let Some(firsts) = writers.iter().zip(epochs).map(first_elsewhere).collect::<Option<Vec<_>>>() else {
+                lab.note("a healthy machine was fenced after the cut");
+                return None;
+            };
+            Some((cut, firsts))
         });
         while !work.is_finished() {
             switch.serve().context("serve as the power switch")?;

@@ -2,7 +2,8 @@
 # Sets up Pacemaker and DRBD on a booted machine: `pacemaker.sh STEP default|tuned CONTAINER...`. The steps are the
 # functions at the end. m1 and m2 have the data, m1 runs the containers, and m3 only votes.
 #
-# `default` is the set-up of "Clusters from Scratch" and of the DRBD 8.4 User's Guide, with no timer or limit changed.
+# `default` is the set-up of "Clusters from Scratch" and of the DRBD 8.4 User's Guide, with no timer or limit changed
+# that delays a failover. `tuned` changes what the manuals allow for a quicker one.
 set -euo pipefail
 step=$1 profile=$2 containers=("${@:3}") machine=${HOSTNAME#m}
 
@@ -11,7 +12,7 @@ if [ "$profile" = tuned ]; then
     # corosync.conf(5): a lost node is noticed after `token`, and the new membership forms after `consensus`, which follows
     # as 1.2 times that. The manual names no lowest value; this one tolerates a shorter stall than any of Quorate's leases.
     totem+=$'token: 500\n'
-    # corosync.conf(5): knet's timers would shrink with the token, and its links would flap. These are the defaults.
+    # corosync.conf(5): knet's timers would shrink with the token, and its links would flap. These are the defaults of two nodes.
     totem+=$'interface {\nlinknumber: 0\nknet_ping_interval: 750\nknet_ping_timeout: 1500\n}\n'
     # corosync.conf(5): the third node would add 650 ms to the token.
     totem+=$'token_coefficient: 0\n'
@@ -219,6 +220,7 @@ END
 await_idle() {
     until crmadmin --status "$(crmadmin --dc_lookup --quiet)" | grep S_IDLE; do pause; done
     crm_resource --wait
+    crm_verify --live-check --verbose
     [ "$(grep -c 'cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate' /proc/drbd)" = ${#containers[@]} ]
     if crm_mon --output-as xml | grep '<failure '; then exit 1; fi
 }
