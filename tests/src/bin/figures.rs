@@ -7,8 +7,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
 use tests::figures::{
-    Figure, backups, crowd, failover, heartbeats, mirror_loads, moves, pacemaker, page, readme, services, volumes,
-    writes,
+    Figure, crowd, failover, heartbeats, mirror_loads, moves, pacemaker, page, readme, services, volumes, writes,
 };
 use tests::vm_lab::Storages;
 
@@ -78,19 +77,6 @@ enum What {
         /// Moves of each size
         #[arg(long, default_value = "5", value_parser = at_least_one)]
         times: usize,
-    },
-    /// Times a first backup, one without changes and a restore, beside restic used by hand (needs root and restic)
-    Backups {
-        #[arg(long, default_value = "100000", value_parser = at_least_one)]
-        files: usize,
-        /// Size of all files, in MiB
-        #[arg(long, default_value = "4096", value_parser = at_least_one)]
-        mib: usize,
-        #[arg(long, default_value = "5", value_parser = at_least_one)]
-        times: usize,
-        /// Stop the container first, so that one pass is enough
-        #[arg(long)]
-        stopped: bool,
     },
     /// Compares a balanced service with the direct path, and with HAProxy behind keepalived (needs root)
     Services {
@@ -214,7 +200,6 @@ fn measured(cli: &Cli, runtime: &tokio::runtime::Runtime) -> Result<Figure> {
         What::Pacemaker { times, containers } => pacemaker::measure(&dir, *times, *containers),
         What::Idle { seconds } => tests::figures::idle::measure(&dir, *seconds),
         What::Moves { sizes, times } => moves::measure(&dir, sizes, *times),
-        What::Backups { files, mib, times, stopped } => backups::measure(&dir, *files, *mib, *times, *stopped),
         What::Services { cuts, profile } => services::measure(&dir, *cuts, profile),
         What::Writes { clients, stream, window, seconds, times, store } => {
             let options = writes::Options {

@@ -3,7 +3,6 @@
 //! on the machine changes it.
 #![expect(clippy::disallowed_methods, reason = "measurements sleep, because they are about real time")]
 
-pub mod backups;
 mod bare;
 pub mod crowd;
 pub mod failover;
