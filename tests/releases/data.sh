@@ -79,6 +79,13 @@ if ((level >= 16)); then
     q container exec deleted -- /bin/busybox sh -c 'echo saved-deleted >/data/mark'
     q container delete deleted
 fi
+if ((level >= 18)); then
+    q network set lan --name-server 10.78.0.1 --search-domain lab.test
+    q container run replaced "${usual[@]}" --storage shared --moves restart --stop-grace 1s "${sleeps[@]}"
+    q container snapshot replaced first
+    q snapshot restore replaced first --restart
+    q backup pin "$(q backup list web -o json | sed -n 's/^ *"id": "\(.*\)",$/\1/p' | sed -n 1p)" --note audit
+fi
 q container hold web-2 --reason repair
 q cluster settings --tolerate 1
 q cluster settings --restarts 5/30m --class best-effort
