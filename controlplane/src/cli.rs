@@ -1,5 +1,6 @@
 //! The command line of `quorated`: runs a member, or works on the data of a stopped one.
 
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -223,7 +224,8 @@ pub fn main() -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("quorated: {error:#}");
+            // `eprintln!` panics if the log is on the full disk, which would skip the pause.
+            let _ = writeln!(std::io::stderr(), "quorated: {error:#}");
             let is_full =
                 ["No space left on device", "Disk quota exceeded"].iter().any(|it| format!("{error:#}").contains(it));
             if is_full && std::env::var("SYSTEMD_EXEC_PID") == Ok(std::process::id().to_string()) {

@@ -33,6 +33,16 @@ pub fn typo_in_a_configuration_names_the_right_key() {
 }
 
 #[test]
+fn refusal_is_no_panic_when_the_log_is_full() {
+    for name in ["quorated", "quorate-agent"] {
+        let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
+        let mut command = std::process::Command::new(program(name));
+        let ended = command.args(["run", "--config", "/nonexistent"]).stderr(full).status().expect("it starts");
+        assert_eq!(ended.code(), Some(1), "{name}");
+    }
+}
+
+#[test]
 fn addresses_that_cannot_be_are_refused_before_anything_is_made() {
     let folder = Folder::new("addresses");
     let data = folder.path().join("data").display().to_string();
