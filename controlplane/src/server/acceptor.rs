@@ -11,11 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 
-use tls::{Certificates, Connection, FIRST_BYTE, server_config};
+use tls::{Certificates, Connection, FIRST_BYTE};
 use tokio::net::{TcpStream, UnixListener};
 use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, mpsc};
-use tokio_rustls::TlsAcceptor;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::TcpIncoming;
@@ -47,7 +46,7 @@ pub(super) fn connections(mut incoming: TcpIncoming, encryption: &Encryption) ->
     let certificates = encryption.certificates().clone();
     let (accepted, connections) = mpsc::channel(QUEUE);
     let shared = Arc::new(Acceptor {
-        acceptor: TlsAcceptor::from(server_config(certificates.clone())),
+        acceptor: tls::Acceptor::new(&certificates),
         certificates,
         refuses_plain: encryption.refuses_plain(),
         waiting: Mutex::default(),
@@ -82,7 +81,7 @@ pub(super) fn connections(mut incoming: TcpIncoming, encryption: &Encryption) ->
 }
 
 struct Acceptor {
-    acceptor: TlsAcceptor,
+    acceptor: tls::Acceptor,
     certificates: Certificates,
     refuses_plain: Arc<AtomicBool>,
     /// Number of connections of each address that have not been accepted.
@@ -106,7 +105,7 @@ impl Acceptor {
                     false => Connection::Tolerated(stream, Arc::clone(&self.refuses_plain)),
                 });
             }
-            self.acceptor.accept(stream).await.map(|stream| Connection::Encrypted(Box::new(stream.into())))
+            self.acceptor.accept(stream).await
         };
         match tokio::time::timeout(PATIENCE, greeted).await {
             Ok(Ok(connection)) => Some(connection),

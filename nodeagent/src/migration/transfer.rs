@@ -142,7 +142,7 @@ impl Receivers {
     }
 
     async fn accept(self, listener: TcpListener, accepted: mpsc::Sender<io::Result<Connection>>) {
-        let acceptor = tokio_rustls::TlsAcceptor::from(tls::server_config(self.certificates.clone()));
+        let acceptor = tls::Acceptor::new(&self.certificates);
         let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
         loop {
             let Ok((stream, _)) = listener.accept().await else {
@@ -157,10 +157,10 @@ impl Receivers {
                 .filter(|_| !self.expected().is_empty() || !self.pipes().is_empty());
             let Some(turn) = turn else { continue };
             let _ = stream.set_nodelay(true);
-            let (shaken, accepted) = (tokio::time::timeout(CONNECTS_WITHIN, acceptor.accept(stream)), accepted.clone());
+            let (acceptor, accepted) = (acceptor.clone(), accepted.clone());
             tokio::spawn(async move {
-                if let Ok(Ok(stream)) = shaken.await {
-                    let _ = accepted.send(Ok(Connection::Encrypted(Box::new(stream.into())))).await;
+                if let Ok(Ok(connection)) = tokio::time::timeout(CONNECTS_WITHIN, acceptor.accept(stream)).await {
+                    let _ = accepted.send(Ok(connection)).await;
                 }
                 drop(turn);
             });

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use rustls::NamedGroup;
 use rustls::crypto::{CryptoProvider, ring};
 
 #[cfg(any(target_arch = "x86", target_arch = "x86_64"))]
@@ -20,7 +21,7 @@ pub(crate) fn has_aes() -> bool {
     false
 }
 
-/// Returns all ciphers, the fastest first.
+/// Returns all ciphers and key exchanges, the fastest first.
 pub(crate) fn provider(has_aes: bool) -> Arc<CryptoProvider> {
     use ring::cipher_suite::*;
     let chacha = [
@@ -31,6 +32,9 @@ pub(crate) fn provider(has_aes: bool) -> Arc<CryptoProvider> {
     #[expect(deprecated, reason = "see rustls in Cargo.toml")]
     let mut provider = ring::default_provider();
     provider.cipher_suites.sort_by_key(|suite| chacha.contains(suite) == has_aes);
+    // rustls prefers P-384, with which a handshake takes several times as long. Nodes that reconnect together would
+    // then lose their leases.
+    provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
     Arc::new(provider)
 }
 

@@ -22,7 +22,7 @@ pub use client::{Connector, HANDSHAKE, NotConnected, Trust};
 pub use connection::{Caller, Connection, Way};
 pub use fingerprint::Fingerprint;
 pub use rustls::sign::CertifiedKey;
-pub use server::{Certificates, certified, of_files, server_config};
+pub use server::{Acceptor, Certificates, certified, of_files};
 pub use source::{is_own_address, source_address};
 pub use ssh::SshHostKey;
 pub use token::{BadToken, Secret, Token, TokenKind};

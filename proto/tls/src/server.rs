@@ -2,17 +2,21 @@
 //! authority that they trust; a member can serve several authorities while a cluster moves from one to the next.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::{Arc, RwLock};
+use std::{fmt, io};
 
-use rustls::crypto::ring;
+use rustls::NamedGroup;
+use rustls::crypto::{CryptoProvider, SupportedKxGroup, ring};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::server::{ClientHello, ResolvesServerCert, ServerConfig};
 use rustls::sign::CertifiedKey;
+use tokio::net::TcpStream;
+use tokio_rustls::LazyConfigAcceptor;
 
 use super::authority::Signed;
 use super::ciphers;
+use super::connection::Connection;
 
 /// The certificates of this member. Copies share them, so that a new one counts for the next connection.
 #[derive(Clone, Default)]
@@ -78,9 +82,35 @@ pub fn of_files(certificate: &str, key: &str) -> Result<CertifiedKey, String> {
     Ok(certified)
 }
 
+/// Takes the server's part in handshakes, with the key exchange that the client prefers. By itself, rustls would choose
+/// the slow P-384 for every client that supports it.
+#[derive(Clone)]
+pub struct Acceptor(Arc<[(NamedGroup, Arc<ServerConfig>)]>);
+
+impl Acceptor {
+    pub fn new(certificates: &Certificates) -> Acceptor {
+        let all = ciphers::provider(ciphers::has_aes());
+        let with_only = |group: &&'static dyn SupportedKxGroup| {
+            let provider = CryptoProvider { kx_groups: vec![*group], ..CryptoProvider::clone(&all) };
+            (group.name(), server_config(provider, certificates.clone()))
+        };
+        Acceptor(all.kx_groups.iter().map(with_only).collect())
+    }
+
+    pub async fn accept(&self, stream: TcpStream) -> io::Result<Connection> {
+        let begun = LazyConfigAcceptor::new(Default::default(), stream).await?;
+        let offered = begun.client_hello().named_groups().unwrap_or_default();
+        let preferred = offered.iter().find_map(|offer| self.0.iter().find(|(group, _)| group == offer));
+        // If no key exchange fits, any configuration tells the client so.
+        let (_, config) = preferred.unwrap_or(&self.0[0]);
+        let stream = begun.into_stream(Arc::clone(config)).await?;
+        Ok(Connection::Encrypted(Box::new(stream.into())))
+    }
+}
+
 /// Returns the configuration for accepting connections. Sessions are not resumed: connections last for days.
-pub fn server_config(certificates: Certificates) -> Arc<ServerConfig> {
-    let mut config = ServerConfig::builder_with_provider(ciphers::provider(ciphers::has_aes()))
+fn server_config(provider: CryptoProvider, certificates: Certificates) -> Arc<ServerConfig> {
+    let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
         .expect("ring supports both versions")
         .with_no_client_auth()
