@@ -72,7 +72,7 @@ fn full_pool_is_called_full_and_lets_removals_through(lab: &VmLab) {
         (lab.ctl("storage show own").matches(": full: ").count() == 2).then_some(())
     });
     assert!(!lab.ctl("cluster status").contains("no node can use"));
-    assert_says(&lab.ctl("storage discard own --all"), "what 1 container left");
+    assert_says(&lab.ctl("storage discard own --all"), "the files of 1 container on own are deleted");
     ceph(lab).run("ceph osd set-full-ratio 0.95");
     NODES.iter().for_each(|node| lab.await_node(node));
     assert_eq!(lab.records.more("waiting", 5).epoch, 1);
