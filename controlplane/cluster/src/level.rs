@@ -141,6 +141,9 @@ pub const SESSION_USE: u32 = 18;
 /// Every leader obeys the field mask of a request.
 pub const MASKS: u32 = 18;
 
+/// A move between storages on Ceph is refused until their pools are known.
+pub const KNOWN_POOLS: u32 = 18;
+
 /// The highest level that this build reads.
 pub const NEWEST: u32 = 18;
 

@@ -85,6 +85,8 @@ pub enum StorageError {
         .0.display()
     )]
     MoveFindsFiles(PathBuf),
+    #[error("an earlier move has left a volume of this container there; it is removed now, so repeat the move")]
+    MoveFindsVolume,
     #[error("another machine still writes to it")]
     StillWritten,
     #[error("{} still uses it after {seconds} s; find out what keeps it mounted", device.display())]

@@ -31,6 +31,7 @@ impl Step<'_> {
                 reworded!("{} and {} are the same directory", was "{} and {} are the same folder", to.name, container.spec.storage),
             ));
         }
+        self.check_pools(container, to)?;
         let moved = order.applied_to(container);
         self.has_port_left(&to.name)?;
         valid::spec(state, &moved.spec)?;
@@ -39,6 +40,19 @@ impl Step<'_> {
         self.check_member(&moved.spec)?;
         placement::feasible(state, &moved, order.node)
             .map_err(|rejection| super::containers::infeasible(container.id, order.node, &rejection))
+    }
+
+    /// Errs while both storages may be one pool. The move would then fail, and its undoing remove the only image.
+    fn check_pools(&self, container: &Container, to: &crate::Storage) -> Result<(), Rejected> {
+        let Some(from) = self.state.storage(&container.spec.storage) else { return Ok(()) };
+        let are_pools = from.kind.is_rbd() && to.kind.is_rbd() && self.state.has_level(crate::level::KNOWN_POOLS);
+        match [from, to].into_iter().find(|storage| are_pools && storage.mark.is_empty()) {
+            Some(unknown) => Err(wrong_state(format!(
+                "no node has reached the pool of storage {0} yet; see `quoratectl storage show {0}`",
+                unknown.name
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Errs if anything but the container itself needs its files where they are.

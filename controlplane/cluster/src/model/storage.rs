@@ -231,6 +231,10 @@ impl StorageKind {
         if let StorageKind::San { device, .. } = self { Some(device) } else { None }
     }
 
+    pub fn is_rbd(&self) -> bool {
+        matches!(self, StorageKind::Rbd { .. })
+    }
+
     pub fn is_san(&self) -> bool {
         matches!(self, StorageKind::San { .. })
     }

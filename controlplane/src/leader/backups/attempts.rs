@@ -21,13 +21,16 @@ use crate::member::ActiveMember;
 const AGAIN: Duration = Duration::from_millis(250);
 /// Time without a session after which the attempt counts as lost. By then its node is ending it.
 const ABSENT_MAX: Duration = Duration::from_secs(30);
+/// Time for which a removal on Ceph is ordered again. Ceph forgets the mapping of a node that has crashed after 30 s.
+const UNMAPPED_WITHIN: Duration = Duration::from_secs(60);
 
 /// An attempt, by its run and the number of losses before it.
 type Key = (u64, u32);
 
 /// Returns the command that records the result; `None` if the attempt is over otherwise.
 pub async fn follow(active: &ActiveMember, key: Key, mut is_repeated: bool) -> Option<Command> {
-    let mut heard = Instant::now();
+    let began = Instant::now();
+    let mut heard = began;
     let command = loop {
         let (state, run) = current(active, key)?;
         let receiver = match orders::expectation(&state, &run).filter(|_| !is_repeated) {
@@ -51,7 +54,9 @@ pub async fn follow(active: &ActiveMember, key: Key, mut is_repeated: bool) -> O
                 }
             };
             heard = Instant::now();
-            if let Some(report) = last {
+            let tries_again =
+                |report: &Report| began.elapsed() < UNMAPPED_WITHIN && may_be_mapped(&state, &run, report);
+            if let Some(report) = last.filter(|report| !tries_again(report)) {
                 break result(current(active, key).map_or(state, |(state, _)| state), &run, report, planned);
             }
         } else if heard.elapsed() > ABSENT_MAX {
@@ -75,6 +80,13 @@ fn current(active: &ActiveMember, (number, losses): Key) -> Option<(State, Arc<R
     let state = active.handle.view().state.clone()?;
     let run = Arc::clone(state.backups().runs.get(&number).filter(|run| run.losses == losses && run.copy.is_none())?);
     Some((state, run))
+}
+
+/// Whether Ceph has refused a removal, as it does until the last node of a move has unmounted the volume. The agent must
+/// not wait for that itself: the run may end meanwhile, and a later move then uses the same image.
+fn may_be_mapped(state: &State, run: &Run, report: &Report) -> bool {
+    let (Work::Discard { storage, .. }, Report::Areas(found)) = (&run.work, report) else { return false };
+    state.storage(storage).is_some_and(|it| it.kind.is_rbd()) && found.areas.iter().any(|area| !area.fault.is_empty())
 }
 
 fn lose(state: &State, run: &Run, reason: &Reason) -> Command {

@@ -215,7 +215,10 @@ impl StorageDriver for Devices {
         spec: &VolumeSpec,
         run: u64,
     ) -> Result<(PathBuf, Option<image::Image>, PathBuf)> {
-        self.inside(claim.container)?.take_for_move(claim, spec, run)
+        self.inside(claim.container)?.take_for_move(claim, spec, run).map_err(|error| match error {
+            StorageError::MoveFindsFiles(_) => StorageError::MoveFindsVolume,
+            error => error,
+        })
     }
 
     fn source(&self, container: ContainerId) -> Result<(backup::Source, PathBuf)> {

@@ -79,6 +79,48 @@ fn full_pool_is_called_full_and_lets_removals_through(lab: &VmLab) {
     assert_eq!(lab.faults_of_volume("waiting"), NO_FAULTS);
 }
 
+/// Moves a container off Ceph while node-2 has its image mapped, as an agent has it that has not yet unmounted the
+/// volume. Returns the command that unmaps it.
+fn move_away_while_mapped(lab: &VmLab, name: &str) -> String {
+    let id = lab.container(name)["id"].as_str().expect("an id").trim_start_matches('c').to_owned();
+    let rbd = format!("rbd --id quorate -p {POOL}");
+    let device =
+        lab.node("node-2").run(&format!("{rbd} device map -o noshare,noudev $({rbd} list | grep -e '-{id}$')"));
+    lab.ctl(&format!("container move {name} --storage local --to node-1"));
+    format!("rbd device unmap -o noudev {}", device.trim())
+}
+
+fn removal_waits_for_a_node_that_still_has_the_image(lab: &VmLab) {
+    let await_removal =
+        || within(PATIENCE, "the removal has ended", || lab.json("backup runs")["runs"][0].is_null().then_some(()));
+    let back = format!("container move late --storage {OWN}");
+    for node in NODES {
+        lab.node(node).run(&format!("mkdir -p /srv/local; cp -a /srv/{OWN}/templates /srv/local/"));
+    }
+    lab.ctl("storage add local --local /srv/local");
+    lab.run_writer("late", OWN, "--preferred-owner node-1");
+
+    let unmap = move_away_while_mapped(lab, "late");
+    hold(10);
+    lab.node("node-2").run(&unmap);
+    await_removal();
+    assert_eq!(lab.events("run-failed"), NO_FAULTS);
+    lab.ctl(&back);
+    lab.records.more("late", 5);
+    await_removal();
+
+    // The wait has an end. The next move to that storage fails, and removes the old image.
+    let unmap = move_away_while_mapped(lab, "late");
+    await_removal();
+    assert_says(&lab.events("run-failed").concat(), "image still has watchers");
+    lab.node("node-2").run(&unmap);
+    assert_says(&lab.try_ctl(&back).expect_err("the old image is in the way"), "repeat the move");
+    await_removal();
+    lab.ctl(&back);
+    lab.records.more("late", 5);
+    assert_eq!(lab.faults_of_volume("late"), NO_FAULTS);
+}
+
 fn erasure_coded_pool_is_refused(lab: &VmLab) {
     ceph(lab)
         .run("ceph osd pool create coded 1 erasure; ceph auth caps client.quorate mon 'profile rbd' osd 'profile rbd'");
@@ -92,6 +134,7 @@ fn containers_outlast_a_silent_osd_and_a_full_pool() {
         silent_osd_restarts_nothing,
         stall_of_all_osds_raises_an_alarm_and_restarts_nothing,
         full_pool_is_called_full_and_lets_removals_through,
+        removal_waits_for_a_node_that_still_has_the_image,
         erasure_coded_pool_is_refused
     ];
     tell(&Options { storages: Storages::Rbd, has_five_osds: true, ..Options::relaxed() }, stories);

@@ -453,6 +453,35 @@ fn move_that_fails_or_is_overtaken_by_a_start_leaves_the_container_where_it_was(
 }
 
 #[test]
+fn move_between_ceph_storages_is_refused_until_they_are_known_to_be_two_pools() {
+    let cases =
+        [(["a", ""], Some("yet")), (["", "a"], Some("yet")), (["a", "a"], Some("the same")), (["a", "b"], None)];
+    for (marks, refusal) in cases {
+        let mut story = TestCluster::with_nodes(1);
+        for (storage, mark) in ["own", "other"].map(name).into_iter().zip(marks) {
+            let [path, pool, user, config] = ["/srv", "containers", "quorate", "/etc/ceph/ceph.conf"].map(Arc::from);
+            let kind = StorageKind::Rbd { path, bytes: GIB, pool, user, config };
+            story.done(Command::RegisterStorage { name: storage.clone(), kind });
+            let registered = crate::Storage::clone(story.state.storage(&storage).unwrap());
+            story.state.put_storage(crate::Storage { mark: mark.into(), ..registered });
+        }
+        let (container, storage) = (story.run(mirrored("web")), name("other"));
+        let order = StorageMove { container, storage, node: N[1], disk_bytes: 0, is_final: false, restarts: false };
+        let ask = Command::Backup(BackupCommand::Ask { works: vec![Work::Move(Arc::new(order))], is_scheduled: false });
+        if refusal == Some("yet") {
+            let (state, feature_level) = (story.state.clone(), level::KNOWN_POOLS - 1);
+            story.state = State::restore(crate::PersistentState { feature_level, ..state.persistent().clone() });
+            story.done(ask.clone());
+            story.state = state;
+        }
+        match refusal {
+            Some(words) => assert!(story.refused(ask).to_string().contains(words), "{marks:?}"),
+            None => drop(story.done(ask)),
+        }
+    }
+}
+
+#[test]
 fn fault_of_a_move_is_stored_in_the_words_of_the_releases() {
     let mut story = cluster(&["", ""]);
     let feature_level = level::REASONS - 1;
