@@ -85,7 +85,10 @@ pub enum StorageError {
         .0.display()
     )]
     MoveFindsFiles(PathBuf),
-    #[error("an earlier move has left a volume of this container there; it is removed now, so repeat the move")]
+    #[error(
+        "the storage has a volume of this container already, as after an earlier move; repeat the move when \
+         `quoratectl operation list --all` shows that its removal is done"
+    )]
     MoveFindsVolume,
     #[error("another machine still writes to it")]
     StillWritten,

@@ -23,6 +23,8 @@ const AGAIN: Duration = Duration::from_millis(250);
 const ABSENT_MAX: Duration = Duration::from_secs(30);
 /// Time for which a removal on Ceph is ordered again. Ceph forgets the mapping of a node that has crashed after 30 s.
 const UNMAPPED_WITHIN: Duration = Duration::from_secs(60);
+/// Pause between those orders, each of which is listed as an operation.
+const REMOVE_AGAIN: Duration = Duration::from_secs(5);
 
 /// An attempt, by its run and the number of losses before it.
 type Key = (u64, u32);
@@ -54,10 +56,14 @@ pub async fn follow(active: &ActiveMember, key: Key, mut is_repeated: bool) -> O
                 }
             };
             heard = Instant::now();
-            let tries_again =
-                |report: &Report| began.elapsed() < UNMAPPED_WITHIN && may_be_mapped(&state, &run, report);
-            if let Some(report) = last.filter(|report| !tries_again(report)) {
-                break result(current(active, key).map_or(state, |(state, _)| state), &run, report, planned);
+            match last {
+                Some(report) if began.elapsed() < UNMAPPED_WITHIN && may_be_mapped(&state, &run, &report) => {
+                    sleep(REMOVE_AGAIN).await
+                }
+                Some(report) => {
+                    break result(current(active, key).map_or(state, |(state, _)| state), &run, report, planned);
+                }
+                None => {}
             }
         } else if heard.elapsed() > ABSENT_MAX {
             break lose(&state, &run, &Reason::NodeNotConnected);
