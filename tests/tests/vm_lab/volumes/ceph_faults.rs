@@ -125,6 +125,11 @@ fn erasure_coded_pool_is_refused(lab: &VmLab) {
     ceph(lab)
         .run("ceph osd pool create coded 1 erasure; ceph auth caps client.quorate mon 'profile rbd' osd 'profile rbd'");
     assert_says(&lab.try_ctl("storage add coded --rbd coded").expect_err("refused"), "is erasure-coded");
+    // The leader also registers a storage whose trial is slow. Then the nodes' probes must name the cause.
+    lab.ctl("storage register untried --rbd coded");
+    within(PATIENCE, "both nodes name the cause", || {
+        (lab.ctl("storage show untried").matches("lost: pool coded is erasure-coded").count() == 2).then_some(())
+    });
 }
 
 #[test]

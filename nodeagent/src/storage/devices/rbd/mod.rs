@@ -34,8 +34,6 @@ const FOR_GOOD: f64 = 157_784_760.0;
 /// Images of one storage that are taken at the same time, for each processor. `rbd` is a large program: a hundred of them
 /// at once would take gigabytes, and all end late or by their time limit.
 const TAKEN_AT_ONCE: usize = 3;
-/// The type of such a pool. It has no maps of keys, which images and registers need.
-const ERASURE_CODED: u64 = 3;
 const DEVICES: &str = "/sys/bus/rbd/devices";
 
 /// The state of one storage that outlasts a call.
@@ -296,10 +294,8 @@ impl Engine for Rbd {
 
     fn try_out(&self) -> Result<()> {
         self.check()?;
-        match self.pool_entry(ANSWERS_WITHIN) {
-            Some(pool) if pool["type"] == ERASURE_CODED => Err(StorageError::PoolErasureCoded(self.pool.clone())),
-            _ => self.may_blocklist(),
-        }
+        self.check_replicated()?;
+        self.may_blocklist()
     }
 
     fn probe(&self, _storage: &Storage, health: &mut Health) -> Result<()> {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::super::run;
 use super::session::Request;
-use super::{ANSWERS_WITHIN, Rbd, is_missing, mappings, says, unmap};
+use super::{ANSWERS_WITHIN, Rbd, is_missing, mappings, unmap};
 use crate::storage::driver::Health;
 use crate::storage::error::{Result, StorageError};
 
@@ -21,6 +21,8 @@ const FULL_EVERY: Duration = Duration::from_secs(2);
 const WAS_AWAY: Duration = Duration::from_secs(10);
 /// A write that hangs cannot be killed anyway.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+/// The type of such a pool. It has no maps of keys, which images and registers need.
+const ERASURE_CODED: u64 = 3;
 
 /// The last answers of Ceph about a pool.
 #[derive(Default)]
@@ -86,13 +88,9 @@ impl Rbd {
         for _ in 0..3 {
             match self.map(&image, &[], ANSWERS_WITHIN) {
                 Err(error) if is_missing(&error) => {
-                    self.create(&image, PROBE_BYTES, ANSWERS_WITHIN).map_err(|error| {
-                        if says(&error, "not supported") {
-                            StorageError::PoolErasureCoded(self.pool.clone())
-                        } else {
-                            error
-                        }
-                    })?
+                    if let Err(error) = self.create(&image, PROBE_BYTES, ANSWERS_WITHIN) {
+                        return self.check_replicated().and(Err(error));
+                    }
                 }
                 mapped => return mapped,
             }
@@ -101,7 +99,7 @@ impl Rbd {
     }
 
     /// Returns the pool's entry in the map of the OSDs. A slow answer does not end the session, which may be connecting.
-    pub(super) fn pool_entry(&self, limit: Duration) -> Option<Value> {
+    fn pool_entry(&self, limit: Duration) -> Option<Value> {
         let request = Request::Command(json!({"prefix": "osd pool ls", "detail": "detail", "format": "json"}));
         let session = self.session().ok()?;
         let said = session.ask(&request, limit);
@@ -109,6 +107,14 @@ impl Rbd {
             drop(self.known(|it| it.session.take_if(|_| error.kind() != std::io::ErrorKind::TimedOut)))
         });
         serde_json::from_str::<Vec<Value>>(&said.ok()?).ok()?.into_iter().find(|pool| pool["pool_name"] == *self.pool)
+    }
+
+    /// Errs if Ceph says that the pool is erasure-coded.
+    pub(super) fn check_replicated(&self) -> Result<()> {
+        match self.pool_entry(ANSWERS_WITHIN) {
+            Some(pool) if pool["type"] == ERASURE_CODED => Err(StorageError::PoolErasureCoded(self.pool.clone())),
+            _ => Ok(()),
+        }
     }
 
     /// The monitors set this flag for a quota too.
