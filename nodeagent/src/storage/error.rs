@@ -117,9 +117,9 @@ pub enum StorageError {
     CephConfig(String),
     #[error(
         "Ceph does not accept the key of client.{user}, or this node lacks it; write the output of `ceph auth get-or-create \
-         client.{user} mon 'profile rbd' osd 'profile rbd pool={pool}'` to /etc/ceph/ceph.client.{user}.keyring"
+         client.{user} mon 'profile rbd' osd 'profile rbd pool={pool}'` to /etc/ceph/{ceph}.client.{user}.keyring"
     )]
-    CephKey { user: String, pool: String },
+    CephKey { ceph: String, user: String, pool: String },
     #[error("Ceph has no pool {0}; create it with `ceph osd pool create {0}` and `rbd pool init {0}`")]
     CephPool(String),
     #[error("{}", cluster::StorageFinding::POOL_FULL)]

@@ -134,7 +134,10 @@ impl Rbd {
     }
 
     fn key_refused(&self) -> StorageError {
-        StorageError::CephKey { user: self.user.clone(), pool: self.pool.clone() }
+        // Ceph names a cluster, and so its keyrings, after its configuration file.
+        let file = self.config.rsplit('/').next().unwrap_or_default();
+        let ceph = file.strip_suffix(".conf").unwrap_or("ceph").to_owned();
+        StorageError::CephKey { ceph, user: self.user.clone(), pool: self.pool.clone() }
     }
 
     fn explained(&self, error: StorageError) -> StorageError {
@@ -362,7 +365,8 @@ impl Engine for Rbd {
         let gone = |removed: Result<String>| {
             removed.map(drop).or_else(|error| if is_missing(&error) { Ok(()) } else { Err(error) })
         };
-        gone(self.call("rbd", &["remove", "--no-progress", &holders.image], REMOVED_WITHIN))?;
+        gone(self.call("rbd", &["remove", "--no-progress", &holders.image], REMOVED_WITHIN))
+            .step(format_args!("remove image {}/{}", self.pool, holders.image))?;
         gone(self.call("rados", &["rm", "--force-full", &holders.object()], WITHIN))
     }
 }
@@ -376,6 +380,16 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
     use super::*;
+
+    #[test]
+    fn advice_names_the_keyring_that_ceph_reads() {
+        for (config, ceph) in [("/etc/ceph/ceph.conf", "ceph"), ("/srv/site-2.conf", "site-2"), ("/a.conf/b", "ceph")] {
+            let [mark, pool, user, config] = ["", "containers", "quorate", config].map(str::to_owned);
+            let (cluster, run_dir, storage) = (ClusterId(1), PathBuf::new(), Name::new("own").unwrap());
+            let advice = Rbd { cluster, run_dir, storage, mark, pool, user, config }.key_refused().to_string();
+            assert!(advice.ends_with(&format!(" /etc/ceph/{ceph}.client.quorate.keyring")), "{advice}");
+        }
+    }
 
     #[test]
     fn few_images_are_taken_at_once_and_a_ceph_that_hangs_holds_up_no_other() {
