@@ -465,6 +465,7 @@ fn move_between_ceph_storages_is_refused_until_they_are_known_to_be_two_pools() 
             let registered = crate::Storage::clone(story.state.storage(&storage).unwrap());
             story.state.put_storage(crate::Storage { mark: mark.into(), ..registered });
         }
+        has_free(&mut story, N[1], 50);
         let (container, storage) = (story.run(mirrored("web")), name("other"));
         let order = StorageMove { container, storage, node: N[1], disk_bytes: 0, is_final: false, restarts: false };
         let ask = Command::Backup(BackupCommand::Ask { works: vec![Work::Move(Arc::new(order))], is_scheduled: false });
