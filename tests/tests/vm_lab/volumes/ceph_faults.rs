@@ -112,7 +112,9 @@ fn removal_waits_for_a_node_that_still_has_the_image(lab: &VmLab) {
     // The wait has an end. The next move to that storage fails, and removes the old image.
     let unmap = move_away_while_mapped(lab, "late");
     await_removal();
-    assert_says(&lab.events("run-failed").concat(), &format!("remove image {POOL}/quorate-"));
+    let failure = lab.events("run-failed").concat();
+    assert_says(&failure, &format!("remove image {POOL}/quorate-"));
+    assert_says(&failure, "image still has watchers");
     lab.node("node-2").run(&unmap);
     assert_says(&lab.try_ctl(&back).expect_err("the old image is in the way"), "repeat the move");
     await_removal();
