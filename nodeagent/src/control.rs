@@ -80,8 +80,8 @@ pub enum Request {
     Status(oneshot::Sender<Status>),
     /// The answer is the time after which something must be hanging.
     Leave(oneshot::Sender<Duration>),
-    /// Tells the leader, and answers with its feature level. The sender is dropped if there is no leader that understands this.
-    ShuttingDown(proto::wire::ShuttingDown, oneshot::Sender<u32>),
+    /// Tells the leader. The sender is dropped if there is none.
+    ShuttingDown(proto::wire::ShuttingDown, oneshot::Sender<()>),
     Prospect(oneshot::Sender<Prospect>),
     /// The members are at these addresses now.
     Reconnect {
@@ -328,16 +328,12 @@ pub(crate) async fn announce(
     requests: &mpsc::UnboundedSender<Request>,
     mut left: watch::Receiver<bool>,
 ) {
-    let (began, mut level, mut leaderless) = (tokio::time::Instant::now(), None, 0);
+    let (mut is_told, mut leaderless) = (false, 0);
     while leaderless < LEADERLESS_MAX {
-        // An older leader does not keep the time of the drain.
-        let is_late = asked.drain_within_ms > 0 && began.elapsed() >= Duration::from_millis(asked.drain_within_ms);
-        if is_late && level.is_some_and(|level| level < cluster::level::SHUTDOWN) {
-            return;
-        } else if level.is_none() {
+        if !is_told {
             let (sent, was_sent) = oneshot::channel();
             let _ = requests.send(Request::ShuttingDown(asked, sent));
-            level = tokio::time::timeout(LOOK, was_sent).await.ok().and_then(Result::ok);
+            is_told = tokio::time::timeout(LOOK, was_sent).await.is_ok_and(|answer| answer.is_ok());
         }
         if tokio::time::timeout(LOOK, left.changed()).await.is_ok() {
             return;
@@ -345,7 +341,7 @@ pub(crate) async fn announce(
         let (answer, prospect) = oneshot::channel();
         let _ = requests.send(Request::Prospect(answer));
         match prospect.await {
-            Ok(Prospect::HasLeader) if level.is_some() => leaderless = 0,
+            Ok(Prospect::HasLeader) if is_told => leaderless = 0,
             Ok(Prospect::HasLeader | Prospect::SeeksLeader) => leaderless += 1,
             Ok(Prospect::Leaves) | Err(_) => return,
         }

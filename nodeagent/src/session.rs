@@ -54,7 +54,7 @@ pub struct Leader {
 enum Order {
     Seek,
     Say(Box<wire::FromAgent>),
-    Announce(wire::ShuttingDown, oneshot::Sender<u32>),
+    Announce(wire::ShuttingDown, oneshot::Sender<()>),
 }
 
 impl Leader {
@@ -85,8 +85,8 @@ impl Leader {
         let _ = self.orders.send(Order::Say(Box::new(said.into())));
     }
 
-    /// Tells the leader that the machine goes down. `sent` is dropped unless a leader that knows this message is told.
-    pub fn announce(&self, asked: wire::ShuttingDown, sent: oneshot::Sender<u32>) {
+    /// Tells the leader that the machine goes down. `sent` is dropped unless a leader is told.
+    pub fn announce(&self, asked: wire::ShuttingDown, sent: oneshot::Sender<()>) {
         let _ = self.orders.send(Order::Announce(asked, sent));
     }
 
@@ -111,8 +111,6 @@ struct Session {
     member: MemberId,
     address: String,
     outbox: mpsc::Sender<wire::FromAgent>,
-    /// Feature level that the member reads.
-    level: u32,
     incoming: Streaming<wire::ToAgent>,
 }
 
@@ -205,18 +203,15 @@ async fn hold(
                 Some(Order::Seek) => {}
                 Some(Order::Announce(asked, sent)) => {
                     let message = wire::FromAgent { message: Some(from_agent::Message::ShuttingDown(asked)) };
-                    let level = if asked.at_once { cluster::level::SHUTDOWN } else { proto::level::DRAINS };
-                    if session.level >= level && session.outbox.try_send(message).is_ok() {
-                        let _ = sent.send(session.level);
+                    if session.outbox.try_send(message).is_ok() {
+                        let _ = sent.send(());
                     }
                 }
-                // A member that does not know the message would take the agent for broken.
-                Some(Order::Say(message)) if level_of(&message) > session.level => {}
                 Some(Order::Say(message)) => {
                     if session.outbox.try_send(*message).is_err() {
                         break LinkError::Silent { address: session.address };
                     }
-                    if session.level >= cluster::level::SITE && Instant::now() >= clock_due {
+                    if Instant::now() >= clock_due {
                         clock_due = Instant::now() + CLOCK_EVERY;
                         let _ = session.outbox.try_send(wall_clock());
                     }
@@ -235,14 +230,6 @@ async fn hold(
 fn wall_clock() -> wire::FromAgent {
     let unix_ms = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
     wire::FromAgent { message: Some(from_agent::Message::WallUnixMs(u64::try_from(unix_ms).unwrap_or(u64::MAX))) }
-}
-
-/// The lowest feature level that reads a message.
-fn level_of(message: &wire::FromAgent) -> u32 {
-    match message.message {
-        Some(from_agent::Message::Finds(_)) => proto::level::SYSTEM,
-        _ => 0,
-    }
 }
 
 /// The receiver of a message.
@@ -344,7 +331,7 @@ impl LeaderSearch {
                     let new = hints.into_iter().filter(|hint| asked.insert(hint.clone()));
                     answers.extend(new.map(|hint| self.open(hint)));
                 }
-                Err(error) if matches!(last, Some(LinkError::Refused { .. })) => drop(error),
+                Err(error) if matches!(last, Some(LinkError::Refused { .. } | LinkError::TooOld { .. })) => drop(error),
                 Err(error) => last = Some(error),
             }
         }
@@ -378,9 +365,12 @@ impl LeaderSearch {
             let first =
                 incoming.message().await.map_err(|status| LinkError::call("open session at", &address, status))?;
             match first.and_then(|said| said.message) {
+                Some(to_agent::Message::Welcome(welcome)) if welcome.feature_level < cluster::level::FLOOR => {
+                    Err(LinkError::TooOld { address: address.clone() })
+                }
                 Some(to_agent::Message::Welcome(welcome)) => {
-                    let (member, level) = (MemberId(welcome.member), welcome.feature_level);
-                    Ok(Answer::Welcome(Box::new(Session { member, address: address.clone(), outbox, level, incoming })))
+                    let member = MemberId(welcome.member);
+                    Ok(Answer::Welcome(Box::new(Session { member, address: address.clone(), outbox, incoming })))
                 }
                 Some(to_agent::Message::NotLeader(not)) => {
                     let hints =

@@ -19,7 +19,7 @@ use tests::sim::transcript::Transcript;
 use tests::sim::world::World;
 
 /// Feature levels of the releases. Each has written a log, and so has the newest level.
-const RELEASED_LEVELS: [u32; 7] = [9, 12, 13, 14, 15, 16, 17];
+const RELEASED_LEVELS: [u32; 8] = [9, 12, 13, 14, 15, 16, 17, 18];
 
 const LENGTH: u64 = 20 * SECOND;
 

@@ -144,8 +144,18 @@ pub const MASKS: u32 = 18;
 /// A move between storages on Ceph is refused until their pools are known.
 pub const KNOWN_POOLS: u32 = 18;
 
+/// Release 0.7.0. The cluster knows which containers have a volume, and which copies of templates are damaged.
+pub const V0_7: u32 = 19;
+
 /// The highest level that this build reads.
-pub const NEWEST: u32 = 18;
+pub const NEWEST: u32 = V0_7;
+
+/// The level of the last release. Members and agents below it are refused, because they would half understand their orders.
+pub const FLOOR: u32 = 18;
+
+/// The way forward for a program below [`FLOOR`].
+pub const BELOW_FLOOR: &str = "is older than 0.6.0, and cannot work with this version. Upgrade all machines to 0.6.0 \
+                               first, or shut the cluster down and replace all programs";
 
 /// A value that is stored or sent.
 pub trait Level {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use cluster::agent::{Heartbeat, HeartbeatReply, ToAgent, ToLeader};
-use cluster::{Authorities, ClockReading, NodeId, WallTime, addresses};
+use cluster::{Authorities, ClockReading, NodeId, WallTime, addresses, level};
 use proto::convert::{generation, generation_id};
 use proto::wire::agents_server::Agents;
 use proto::wire::{self, from_agent, from_inside, heartbeat_down, heartbeat_up, to_agent};
@@ -170,7 +170,6 @@ impl Agents for AgentApi {
             node,
             active,
             first: Some(to_agent::Message::Welcome(welcome)),
-            reads_authorities: hello.feature_level >= proto::level::ACCESS,
             authorities: Arc::default(),
             over: false,
         })))
@@ -215,6 +214,10 @@ fn who(active: &ActiveMember, view: &View, hello: &wire::AgentHello) -> Result<N
     };
     if Secret::from_bytes(&hello.secret).is_none_or(|secret| secret.hash() != node.secret) {
         return problem(Code::Unauthenticated, "wrong-secret", "the secret is wrong");
+    }
+    if hello.feature_level < level::FLOOR {
+        let text = format!("the agent of {} {}", node.name, level::BELOW_FLOOR);
+        return problem(Code::FailedPrecondition, "version-too-old", &text);
     }
     Ok(node.id)
 }
@@ -314,7 +317,6 @@ struct Session {
     node: NodeId,
     active: Arc<ActiveMember>,
     first: Option<to_agent::Message>,
-    reads_authorities: bool,
     /// Those that the agent was told.
     authorities: Arc<Authorities>,
     over: bool,
@@ -325,7 +327,7 @@ impl Session {
     fn news(&mut self) -> Option<to_agent::Message> {
         let view = self.active.handle.view();
         let now = view.state.as_ref()?.authorities();
-        if !self.reads_authorities || Arc::ptr_eq(now, &self.authorities) || *now == self.authorities {
+        if Arc::ptr_eq(now, &self.authorities) || *now == self.authorities {
             return None;
         }
         self.authorities = Arc::clone(now);

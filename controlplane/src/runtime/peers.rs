@@ -89,6 +89,8 @@ pub enum HandshakeError {
     WrongSecret,
     #[error("this machine seems to be a clone of a member")]
     Copy,
+    #[error("one of the two members {}", cluster::level::BELOW_FLOOR)]
+    TooOld,
 }
 
 impl HandshakeError {
@@ -101,6 +103,7 @@ impl HandshakeError {
             HandshakeError::UnknownMember => "unknown-member",
             HandshakeError::WrongSecret => "wrong-secret",
             HandshakeError::Copy => "cloned-machine",
+            HandshakeError::TooOld => "version-too-old",
         }
     }
 }
@@ -144,6 +147,9 @@ impl Credentials {
         }
         if proto::convert::generation(hello.generation, &hello.generation_id) != Ok(self.generation) {
             return Err(HandshakeError::OtherGeneration);
+        }
+        if hello.feature_level < cluster::level::FLOOR {
+            return Err(HandshakeError::TooOld);
         }
         let member = MemberId(hello.member);
         if let Some(state) =
@@ -293,7 +299,7 @@ pub enum LinkError {
     Closed,
     #[error("the peer refused: {0}")]
     Refused(String),
-    #[error("the peer could not prove who it is: {0}")]
+    #[error("the peer is not accepted: {0}")]
     Stranger(#[from] HandshakeError),
     #[error("member {0} answered at the address of member {1}")]
     OtherMember(MemberId, MemberId),

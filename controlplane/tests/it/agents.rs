@@ -159,42 +159,20 @@ async fn an_agent_is_sent_to_the_leader_and_registers_there() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_of_an_older_version_is_not_asked_what_it_does_not_know() {
+async fn agent_from_before_the_last_release_gets_no_session() {
     let dir = tempfile::tempdir().expect("a folder");
     let member = single(dir.path()).await;
-    furnish(&member, "web").await;
-    for (name, feature_level) in [("older", proto::level::TEMPLATES - 1), ("today", proto::FEATURE_LEVEL)] {
+    let first_answer = async |name, feature_level| {
         let hello = wire::AgentHello { feature_level, ..joined(&member, name).await };
-        let (out, mut answers) = open_session(&member, hello).await;
-        let welcome = answers.message().await.expect("whole").and_then(|answer| answer.message);
-        assert!(matches!(welcome, Some(to_agent::Message::Welcome(_))), "{welcome:?}");
-        let request = || v1::ImportTemplateRequest {
-            request_id: id(),
-            name: "debian-12".into(),
-            source: "/srv/debian-12.tar".into(),
-            storage: "shared".into(),
-            node: name.into(),
-            ..v1::ImportTemplateRequest::default()
-        };
-        let import = async || TemplateServiceClient::new(member.channel()).import(request()).await;
-        let silent = import().await.expect_err("it may go on with another session");
-        assert_eq!(reason(&silent), "no-session", "{silent}");
-        let holding = from_agent::Message::Holding(wire::Holding::default());
-        out.send(wire::FromAgent { message: Some(holding) }).await.expect("room");
-        let mut imported = import().await;
-        while imported.as_ref().is_err_and(|refused| reason(refused) == "no-session") {
-            imported = import().await;
-        }
-        if name == "older" {
-            let refused = imported.expect_err("refused");
-            assert_eq!(reason(&refused), "agent-too-old", "{refused}");
-            assert!(refused.message().contains("older version"), "{refused}");
-            continue;
-        }
-        let _waiting = imported.expect("asked");
-        let order = answers.message().await.expect("whole").and_then(|answer| answer.message);
-        assert!(matches!(&order, Some(to_agent::Message::Task(_))), "{order:?}");
-    }
+        let (_out, mut answers) = open_session(&member, hello).await;
+        answers.message().await.expect("whole").and_then(|answer| answer.message)
+    };
+    let last_release = first_answer("released", cluster::level::FLOOR).await;
+    assert!(matches!(last_release, Some(to_agent::Message::Welcome(_))), "{last_release:?}");
+    let older = first_answer("older", cluster::level::FLOOR - 1).await;
+    let Some(to_agent::Message::Refused(refused)) = older else { panic!("{older:?}") };
+    assert_eq!(refused.reason, "version-too-old");
+    assert!(refused.text.contains("Upgrade all machines to 0.6.0"), "{refused:?}");
 }
 
 /// An older agent would ignore the field and run the container as the root user of its node.
@@ -248,6 +226,7 @@ async fn a_stranger_among_members_is_refused() {
         (hello.clone(), "wrong-secret"),
         (wire::PeerHello { member: 77, ..hello.clone() }, "unknown-member"),
         (wire::PeerHello { cluster: vec![1; 16].into(), ..hello.clone() }, "other-cluster"),
+        (wire::PeerHello { feature_level: cluster::level::FLOOR - 1, ..hello.clone() }, "version-too-old"),
         (wire::PeerHello { generation: 2, ..hello }, "other-generation"),
     ];
     for (hello, reason) in cases {

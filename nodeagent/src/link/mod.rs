@@ -41,6 +41,8 @@ pub enum LinkError {
     Closed { address: String },
     #[error("{address} refuses this node: {reason}: {text}")]
     Refused { address: String, reason: String, text: String },
+    #[error("the member at {address} {}", cluster::level::BELOW_FLOOR)]
+    TooOld { address: String },
     #[error("the answer of {address} cannot be read")]
     BadMessage { address: String, source: ConvertError },
 }
