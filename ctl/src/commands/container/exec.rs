@@ -38,9 +38,15 @@ const LEAVE: u8 = 0x1d;
 #[derive(Args)]
 #[command(after_help = "Example: quoratectl container exec web ls -l /etc")]
 pub struct Exec {
-    /// Connect standard input to the program; on a terminal, give it a terminal too
+    /// Give the program this terminal. A pipe or a file on standard input reaches it anyway
     #[arg(short, long)]
     interactive: bool,
+    /// The same as --interactive, so that -it works
+    #[arg(short, long)]
+    tty: bool,
+    /// Give the program no input, for example in a loop that reads standard input itself
+    #[arg(short, long, conflicts_with_all = ["interactive", "tty"])]
+    no_stdin: bool,
     /// Exit with 255 if the program could not be started, or was lost or ended with its container; its own 255 becomes 254
     #[arg(long)]
     pub exit_255: bool,
@@ -93,26 +99,27 @@ pub struct Logs {
 impl Exec {
     /// Returns the order to run `command` as root, with standard input.
     pub(super) fn in_rescue(container: String, command: Vec<String>) -> Exec {
-        Exec { interactive: true, exit_255: false, shell: Shell { container, ..Shell::default() }, command }
+        Exec { command, ..Shell { container, ..Shell::default() }.into() }
     }
 }
 
 impl From<Shell> for Exec {
     fn from(shell: Shell) -> Exec {
-        Exec { interactive: true, exit_255: false, shell, command: Vec::new() }
+        Exec { interactive: true, tty: false, no_stdin: false, exit_255: false, shell, command: Vec::new() }
     }
 }
 
 /// Runs the program. Errs with [`Exited`] if its exit code is not 0.
 pub async fn exec(session: &Session, asked: Exec) -> Result<()> {
     let (container, exit_255) = (asked.shell.container.clone(), asked.exit_255);
-    let interactive = asked.interactive || asked.command.is_empty();
+    let interactive = asked.interactive || asked.tty || asked.command.is_empty();
+    let has_input = !asked.no_stdin && (interactive || !io::stdin().is_terminal());
     let for_people = !session.format.is_for_programs();
-    let on_terminal = interactive && for_people && io::stdin().is_terminal() && io::stdout().is_terminal();
+    let on_terminal = has_input && for_people && io::stdin().is_terminal() && io::stdout().is_terminal();
     let start = start(asked, on_terminal.then(size).flatten());
     let doing = || format!("run a program in {container}");
     let start = exec_request::Message::Start(start);
-    let (say, replies) = session.client.exec(&container, start, interactive).await.with_context(doing)?;
+    let (say, replies) = session.client.exec(&container, start, has_input).await.with_context(doing)?;
     let raw = if on_terminal { Some(Raw::begin().context("take over the terminal")?) } else { None };
     if let Some(say) = say {
         if on_terminal {
@@ -140,9 +147,6 @@ pub async fn exec(session: &Session, asked: Exec) -> Result<()> {
             (Cause::Own, _) | (Cause::Unknown, false) => {}
         }
     }
-    if !interactive && has_unread_pipe() {
-        eprintln!("note: the program did not get the data on standard input; -i passes it on");
-    }
     match code {
         0 => Ok(()),
         255 if exit_255 => Err(Exited(254).into()),
@@ -169,10 +173,6 @@ async fn relay(session: &Session, container: &str, mut replies: Streaming<v1::Ex
             _ => {}
         }
     }
-}
-
-fn has_unread_pipe() -> bool {
-    !io::stdin().is_terminal() && rustix::io::ioctl_fionread(io::stdin()).is_ok_and(|bytes| bytes > 0)
 }
 
 /// Connects this terminal to the console of a system container, until either side ends it.
@@ -232,7 +232,7 @@ fn type_on(say: &mpsc::Sender<v1::ExecRequest>, on_terminal: bool) {
 }
 
 fn start(asked: Exec, terminal: Option<v1::TerminalSize>) -> v1::ExecStart {
-    let Exec { interactive: _, exit_255: _, shell: Shell { container, env, workdir, user }, command } = asked;
+    let Exec { shell: Shell { container, env, workdir, user }, command, .. } = asked;
     let mut environment: HashMap<String, String> = env.into_iter().collect();
     if let (Some(_), Ok(kind)) = (&terminal, std::env::var("TERM")) {
         environment.entry("TERM".to_owned()).or_insert(kind);
