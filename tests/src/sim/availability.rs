@@ -1,5 +1,5 @@
 //! Checks Availability in a cluster where one thing happens at a time, also while planned work is under way: no container
-//! that has a failover left stays down for a minute while a node that no operator has closed could run it.
+//! that has a failover left stays down or cut off from its network for a minute while a node that no operator has closed could run it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,10 +19,15 @@ impl World {
             return;
         }
         let mut down = Vec::new();
-        if self.newest.unplaced().next().is_some() && !self.newest.is_going_off() && self.leader().is_some() {
+        let has_trouble = self.newest.unplaced().next().is_some() || cut_off(&self.newest).next().is_some();
+        if has_trouble && !self.newest.is_going_off() && self.leader().is_some() {
             let state = without_the_update(&self.newest);
             let lives = |node: &NodeId| self.machines[&self.node_site(*node)].lives();
             down.extend(state.unplaced().filter_map(|it| Some((Arc::clone(it), free_node(&state, it).filter(lives)?))));
+            down.extend(cut_off(&state).filter_map(|(it, from)| {
+                let other = placement::decide(&state, it, Trigger::Retry, Some(from), &BTreeSet::new()).chosen;
+                Some((Arc::clone(it), other.filter(lives)?))
+            }));
         }
         let Some(episode) = &mut self.episode else { return };
         episode.down_since.retain(|id, _| down.iter().any(|(container, _)| container.id == *id));
@@ -33,6 +38,20 @@ impl World {
             }
         }
     }
+}
+
+/// Returns the containers that run alone on a node that has lost their network, with that node.
+fn cut_off(state: &State) -> impl Iterator<Item = (&Arc<Container>, NodeId)> {
+    let has_lost = |node: &NodeId| state.node_report(*node).is_some_and(|kept| !kept.report.networks_lost.is_empty());
+    let owned = state.nodes().map(|node| node.id).filter(has_lost).flat_map(|node| state.claims(node));
+    owned.filter_map(|(container, _)| {
+        let runs = container.assignment().is_some_and(|held| held.order == cluster::Order::Run);
+        let may_leave = runs && !container.stays_with_its_node() && state.shared_group_of(container).is_none();
+        match cluster::query::losses::loss(state, container).filter(|_| may_leave)? {
+            (Trigger::NetworkLost { from, .. }, _) => Some((container, from)),
+            _ => None,
+        }
+    })
 }
 
 /// Returns the state in which only operators have closed nodes.

@@ -20,7 +20,9 @@ pub(crate) fn plan(seed: u64) -> RunPlan {
     script.layout.tick_stretch = 4;
     script.ask(Ask::AddNetwork);
     match script.chance.below(11) {
-        _ if Chance::new(seed, "failure in planned work").one_in(4) => script.failure_in_planned_work(),
+        _ if Chance::new(seed, "failure in planned work").one_in(4) => {
+            script.failure_in_planned_work(Chance::new(seed, "network in planned work").one_in(3));
+        }
         0 | 1 => script.common_loss(),
         2 | 3 => script.bad_update(),
         4 => script.good_update(),
@@ -120,12 +122,12 @@ impl Script {
         }
     }
 
-    /// Two nodes are open. While an update, a drain or rebalancing moves containers between them, one loses its power, or a
-    /// container crashes on it. That lasts for longer than `availability` allows a container to stay down.
-    fn failure_in_planned_work(&mut self) {
+    /// Two nodes are open. While an update, a drain or rebalancing moves containers between them, one loses its power or its
+    /// network, or a container crashes on it. That lasts for longer than `availability` allows a container to stay down.
+    fn failure_in_planned_work(&mut self, loses_network: bool) {
         self.layout.nodes()[2..].iter().for_each(|at| self.ask(Ask::Cordon(*at)));
         self.ask(Ask::Cordon(Site(2)));
-        for name in ["replica-1", "restless"] {
+        for name in ["replica-1", "restless"].into_iter().chain(loses_network.then_some("lan-app")) {
             self.ask(Ask::Create { name: name.into(), memory_mib: 512, policy: OnQuorumLoss::Stop, preferred: None });
         }
         self.now += 8 * SECOND;
@@ -133,8 +135,8 @@ impl Script {
         self.rest();
         for _ in 0..2 {
             let (victim, drained) = *self.chance.pick(&[(Site(2), Site(1)), (Site(2), Site(1)), (Site(1), Site(2))]);
-            let loses_power = self.chance.one_in(2);
-            if !loses_power {
+            let loses_power = self.chance.one_in(2) && !loses_network;
+            if !loses_power && !loses_network {
                 self.action(Action::Trouble(Trouble::Crashes("restless".into(), victim)));
             }
             let work = match self.chance.below(4) {
@@ -146,6 +148,8 @@ impl Script {
             self.now += self.chance.below(8 * SECOND);
             if loses_power {
                 self.action(Action::PowerOff(victim));
+            } else if loses_network {
+                self.action(Action::LoseNetwork { at: victim, length: 73 * SECOND });
             }
             self.now += 8 * SECOND;
             if work == Ask::Drain(drained) {

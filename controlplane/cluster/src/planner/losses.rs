@@ -20,7 +20,7 @@ use crate::query::placement;
 use crate::state::State;
 
 /// Returns the running nodes that have lost something.
-fn nodes_with_losses(state: &State) -> Vec<NodeId> {
+pub(super) fn nodes_with_losses(state: &State) -> Vec<NodeId> {
     let has_lost = |node: &NodeId| state.node_report(*node).is_some_and(|kept| lacks_something(&kept.report));
     state.nodes().filter(|node| node.up().is_some()).map(|node| node.id).filter(has_lost).collect()
 }

@@ -46,9 +46,10 @@ pub fn next_return(state: &State, now: WallTime) -> Option<String> {
     part.had.iter().find_map(|id| decide(&draft, &part, *id)).map(|(mover, _)| mover.name()).or_else(moving)
 }
 
-/// Returns the containers that find no node now, and would start on the node of `part` if the update gave it back.
+/// Returns the containers that find no node now, or cannot leave one that has lost what they need, and would start on
+/// the node of `part` if the update gave it back.
 pub(crate) fn kept_down(state: &State, part: &NodeUpdate, now: WallTime) -> Vec<ContainerId> {
-    if state.unplaced().next().is_none() {
+    if state.unplaced().next().is_none() && super::losses::nodes_with_losses(state).is_empty() {
         return Vec::new();
     }
     let calm = Observed::default();
@@ -57,6 +58,7 @@ pub(crate) fn kept_down(state: &State, part: &NodeUpdate, now: WallTime) -> Vec<
         place::fail_over_held(&mut draft);
         groups::keep_room_for_all(&mut draft);
         place::place_waiting(&mut draft);
+        super::losses::shelter_from_losses(&mut draft);
         draft
     };
     let (mut present, node, entered) = (placed(state), part.node, part.entered);
@@ -65,7 +67,9 @@ pub(crate) fn kept_down(state: &State, part: &NodeUpdate, now: WallTime) -> Vec<
         None,
     );
     let sent_there = |command: &Command| match command {
-        Command::Assign { decision, .. } | Command::Group(GroupCommand::Place { decision, .. }) => {
+        Command::Assign { decision, .. }
+        | Command::BeginHandover { decision, .. }
+        | Command::Group(GroupCommand::Place { decision, .. }) => {
             (decision.chosen == Some(node)).then_some(decision.container)
         }
         _ => None,

@@ -121,6 +121,9 @@ pub(crate) fn container_fault(state: &State, container: &Container) -> Option<St
     if status.unready.is_some() {
         return Some(format!("the health checks of {name}"));
     }
+    if state.has_level(crate::level::V0_7) && super::losses::loss(state, container).is_some() {
+        return Some(format!("the storage or network that {name} has lost"));
+    }
     let mut services = container.spec.services.iter().filter_map(|part| state.service(&part.service));
     let missed =
         services.find(|service| matches!(backend_status(state, service, container), BackendStatus::Unready(_)));
