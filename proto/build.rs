@@ -108,7 +108,8 @@ fn methods(api: &protox::Compiler) -> String {
                 && let Some(object) = request.fields().find_map(|field| field.kind().as_message().cloned())
             {
                 let mask = format!("self.update_mask = crate::convert::mask::known_fields({:?});", object.full_name());
-                requests += &format!("fn mask_known_fields(&mut self) {{ {mask} }}\n");
+                requests +=
+                    &format!("fn mask_known_fields(&mut self) {{ if self.update_mask.is_empty() {{ {mask} }} }}\n");
             }
             if request.get_field_by_name("consistent").is_some() {
                 requests += "fn insist_on_majority(&mut self) { self.consistent = true; }\n";

@@ -68,11 +68,7 @@ export function call(route, request, patienceMs = PATIENCE_MS) {
  * @template {keyof Api.Routes} R
  * @param {R} route @param {Api.Asked<Api.Routes[R][0]>} request @param {object[]} masked */
 export const update = (route, request, masked, patienceMs = 20_000) =>
-  call(route, { ...request, updateMask: [...new Set(masked.flatMap((it) => paths('', it)))] }, patienceMs).catch((problem) => {
-    // Older members refuse a mask.
-    if (/^update_?mask/i.test(problem.field)) return call(route, request, patienceMs);
-    throw problem;
-  });
+  call(route, { ...request, updateMask: [...new Set(masked.flatMap((it) => paths('', it)))] }, patienceMs);
 
 /** Returns the paths of the fields in `value`. @param {string} path @param {any} value @returns {string[]} */
 function paths(path, value) {

@@ -87,6 +87,7 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     alarms.extend(view::storage_outages(state));
     alarms.extend(cluster::query::volumes::alarms(state, &|node| status.nodes.get(&node).is_some_and(|it| it.suspect)));
     alarms.extend(named(AlarmKind::VOLUME_STALLED, cluster::query::volumes::stalls::alarms(state)));
+    alarms.extend(named(AlarmKind::VOLUME_MISSING, cluster::query::volumes::missing::alarms(state)));
     alarms.extend(named(AlarmKind::TEMPLATE_MISSING, cluster::query::volumes::templates::missing(state)));
     alarms.extend(of_migrations(state));
     alarms.extend(cluster::query::backups::alarms(state, clock::cluster_time(state)));
@@ -104,6 +105,11 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     alarms.extend(named(AlarmKind::ADDRESS_MISSING, cluster::query::evidence::addresses_missing(state)));
     alarms.extend(named(AlarmKind::NETWORK_OUTDATED, cluster::query::evidence::outdated_networks(state)));
     alarms.extend(named(AlarmKind::WRONG_CLOCK, wrong_clocks(active, state).into_iter()));
+    let low = state.members().filter(|member| active.handle.low_disks.has(member.id)).map(|member| {
+        let text = AlarmText::new(format!("member {} has a nearly full disk", member.name));
+        (member.name.to_string(), text.then("free up space or inodes where it has its data directory, or it will stop"))
+    });
+    alarms.extend(named(AlarmKind::MEMBER_DISK_FULL, low));
     let standby = active.handle.without_standby();
     let unprotected = standby.iter().filter(|it| it.is_fault).map(|NoStandby { container, reason, .. }| {
         (container.to_string(), AlarmText::new(format!("{container} cannot fail over")).because(reason))

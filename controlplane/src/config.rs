@@ -206,6 +206,13 @@ impl Layer {
         if snapshot_every == 0 {
             return Err(ConfigError::Value { key: "snapshot_every", problem: "must be at least 1".into() });
         }
+        for method in &self.fence {
+            if let Some(node) = method.nodes.iter().find(|node| cluster::Name::new(node).is_err()) {
+                let problem =
+                    format!("{}: {node:?} is not a name of a node; write nodes = [\"a\", \"b\"]", method.name);
+                return Err(ConfigError::Value { key: "fence", problem });
+            }
+        }
         let tls_files = match (self.tls_cert, self.tls_key) {
             (Some(certificate), Some(key)) => Some((certificate, key)),
             (None, None) => None,

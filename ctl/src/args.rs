@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-pub use proto::units::{bytes, cpu_millis, millis};
+pub use proto::units::{bytes, cpu_millis, long_millis, millis, rate};
 use proto::v1;
 use serde::{Deserialize, Serialize};
 
@@ -70,6 +70,16 @@ pub fn positive_millis(text: &str) -> Result<u64, String> {
     Some(millis(text)?).filter(|millis| *millis > 0).ok_or_else(|| "must be longer than 0".to_owned())
 }
 
+/// As [`positive_millis`], for a time that may well be months long.
+pub fn positive_long_millis(text: &str) -> Result<u64, String> {
+    long_millis(text).and_then(|_| positive_millis(text))
+}
+
+/// Returns the time that [`positive_long_millis`] reads.
+pub fn long_span(text: &str) -> Result<Duration, String> {
+    positive_long_millis(text).map(Duration::from_millis)
+}
+
 /// Returns the time that [`positive_millis`] reads.
 pub fn span(text: &str) -> Result<Duration, String> {
     positive_millis(text).map(Duration::from_millis)
@@ -98,7 +108,9 @@ pub fn moment(text: &str) -> Result<i64, String> {
     if text.eq_ignore_ascii_case("now") {
         return Ok(i64::MAX);
     } else if text.get(4..5) != Some("-") {
-        let ago = positive_millis(text.trim_end_matches(" ago")).map_err(|_| wrong())?;
+        let span = text.trim_end_matches(" ago");
+        positive_millis(span).map_err(|_| wrong())?;
+        let ago = long_millis(span)?;
         return Ok(now.saturating_sub_unsigned(ago).max(1));
     }
     let text = text.trim_end_matches("UTC").trim_end_matches([' ', 'Z']);
@@ -293,7 +305,7 @@ mod tests {
             ("1.5GiB", 3 << 29),
             ("1.2GiB", 1_288_490_189),
             ("2GB", 2_000_000_000),
-            ("4096", 4_096),
+            ("1048576", 1 << 20),
             ("4096B", 4_096),
             ("0.5KiB", 512),
             ("16777215TiB", 16_777_215 << 40),
@@ -307,7 +319,9 @@ mod tests {
         ] {
             assert_eq!(bytes(text), Ok(expected), "{text}");
         }
-        for text in ["", "-1", "+1", "G", "MiB", "1.", ".5MiB", "0.3B", "1e9", "99999999999TiB", "1 2MiB", "１MiB"] {
+        for text in
+            ["", "4096", "-1", "+1", "G", "MiB", "1.", ".5MiB", "0.3B", "1e9", "99999999999TiB", "1 2MiB", "１MiB"]
+        {
             assert!(bytes(text).is_err(), "{text:?}");
         }
     }
@@ -319,12 +333,12 @@ mod tests {
             assert!(cpu_millis(text).is_err(), "{text:?}");
         }
         let seconds = Duration::from_secs;
-        assert_eq!((span("30"), span("30s"), span("1.5m")), (Ok(seconds(30)), Ok(seconds(30)), Ok(seconds(90))));
+        assert_eq!((span("30s"), span("1.5m")), (Ok(seconds(30)), Ok(seconds(90))));
         assert_eq!((span("250ms"), span("2h")), (Ok(Duration::from_millis(250)), Ok(seconds(7_200))));
         for (text, expected) in [("1h30m", 5_400), ("30 s", 30), ("5min", 300), ("0s", 0), ("0", 0), ("7d", 604_800)] {
             assert_eq!(millis(text), Ok(expected * 1_000), "{text}");
         }
-        for text in ["", "0", "0s", "-1s", "5M", "1us", "1h30", "s"] {
+        for text in ["", "30", "0", "0s", "-1s", "5M", "1us", "1h30", "s"] {
             assert!(span(text).is_err(), "{text:?}");
         }
     }

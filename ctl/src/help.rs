@@ -71,8 +71,8 @@ const STORAGE: &[&str] = &["storage add", "storage register"];
 /// Options that only `--help` describes: their commands, their heading, and their names.
 const RARE_OPTIONS: &[(&[&str], &str, &str)] = &[
     (&["container set", "container import"], "Files", "template"),
-    (&["container set"], "Files", "storage"),
-    (&["container import"], "Files", "node"),
+    (&["container set"], "Files", "change-template storage"),
+    (&["container import"], "Files", "node accept-differences"),
     (SPEC, "Files", "app folder shared-disk disk-up disk-down"),
     (&["container set"], "Networks", "network publish"),
     (&["container import"], "Networks", "publish"),

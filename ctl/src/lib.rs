@@ -11,6 +11,7 @@ mod mock;
 mod help;
 mod identity;
 mod manifest;
+mod masks;
 mod output;
 mod progress;
 mod session;
@@ -225,6 +226,14 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
             | Command::Verbs
             | Command::Version
     );
+    // These are asked to learn whether there is a majority.
+    let tells_of_majority = matches!(
+        cli.command,
+        Command::Status(_)
+            | Command::Alarms(_)
+            | Command::Report(_)
+            | Command::Cluster(cluster::Cluster::Status | cluster::Cluster::Quorum)
+    );
     let done = match cli.command {
         Command::Join(asked) => join::run(&session, asked).await,
         Command::Reconnect(asked) => commands::reconnect::run(&session, asked).await,
@@ -242,7 +251,7 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Service(command) => service::run(&session, command).await,
         Command::Disk(command) => commands::disk::run(&session, command).await,
         Command::Folder(command) => commands::folder::run(&session, command).await,
-        Command::Status(monitoring) => monitoring.end(&session, commands::status::run(&session).await),
+        Command::Status(monitoring) => monitoring.end(&session, commands::status::run(&session, monitoring).await),
         Command::Operation(command) => commands::operation::run(&session, command).await,
         Command::Report(asked) => Box::pin(commands::report::run(&session, asked)).await,
         Command::Container(command) => Box::pin(container::run(&session, command)).await,
@@ -285,6 +294,10 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
             Ok(())
         }
     };
+    if uses_login && done.is_ok() && !tells_of_majority && session.client.lacks_majority() {
+        session.client.take_stale_note().inspect(|note| eprintln!("{note}"));
+        return Err(errors::Exited(3).into());
+    }
     if uses_login && done.is_ok() {
         session.keep_login_current().await;
     }

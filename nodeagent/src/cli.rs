@@ -173,17 +173,23 @@ enum Order {
         #[command(flatten)]
         place: AgentOptions,
         /// Longest time that stopping may take
-        #[arg(long, default_value_t = 90, value_name = "SECONDS")]
-        within: u64,
+        #[arg(long, default_value = "90s", value_name = "TIME", value_parser = span)]
+        within: Duration,
         /// Longest time that moving the containers to other nodes may take [default: two thirds of --within]
+        #[arg(long, value_name = "TIME", value_parser = span)]
+        drain_within: Option<Duration>,
+        /// The same in seconds, unless --drain-within is given
         #[arg(long, env = "QUORATE_DRAIN_WITHIN_SECONDS", value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=604_800))]
-        drain_within: Option<u64>,
+        drain_within_seconds: Option<u64>,
         /// Action for the containers; the unit quorate-leave sets this to drain
         #[arg(long, value_enum, env = "QUORATE_ON_OS_SHUTDOWN", default_value = "leave", value_name = "HOW")]
         containers: OnOsShutdown,
         /// How long containers wait for this node to return, with `stay`
+        #[arg(long, value_name = "TIME", value_parser = span)]
+        back_within: Option<Duration>,
+        /// The same in seconds, unless --back-within is given
         #[arg(long, env = "QUORATE_BACK_WITHIN_SECONDS", default_value_t = 600, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=604_800))]
-        back_within: u64,
+        back_within_seconds: u64,
         /// Start an agent for this if the last one was stopped or has crashed; its settings come from --config and the
         /// environment
         #[arg(long)]
@@ -314,20 +320,34 @@ fn carry_out(order: Order) -> anyhow::Result<()> {
         Order::Manual { folder } => {
             clap_mangen::generate_to(Arguments::command(), folder).context("write the manual pages")
         }
-        Order::Leave { place, within, drain_within, containers, back_within, start_agent } => {
-            let (run_dir, within) = (place.run_dir(), Duration::from_secs(within));
-            let drain_within = drain_within.map(Duration::from_secs);
+        Order::Leave {
+            place,
+            within,
+            drain_within,
+            drain_within_seconds,
+            containers,
+            back_within,
+            back_within_seconds,
+            start_agent,
+        } => {
+            let run_dir = place.run_dir();
+            let drain_within = drain_within.or(drain_within_seconds.map(Duration::from_secs));
+            let back_within = back_within.unwrap_or(Duration::from_secs(back_within_seconds));
             let leave = || match containers {
                 OnOsShutdown::Drain => control::shut_down(&run_dir, within, drain_within, None),
-                OnOsShutdown::Stay => {
-                    control::shut_down(&run_dir, within, drain_within, Some(Duration::from_secs(back_within)))
-                }
+                OnOsShutdown::Stay => control::shut_down(&run_dir, within, drain_within, Some(back_within)),
                 OnOsShutdown::Leave => control::leave(&run_dir, within),
             };
             let left = if start_agent { control::with_agent(&run_dir, place.run_command()?, leave) } else { leave() };
             left.map_err(|error| nobody(error, &run_dir))
         }
     }
+}
+
+/// Reads a time between a second and a week.
+fn span(text: &str) -> Result<Duration, String> {
+    let millis = Some(proto::units::millis(text)?).filter(|millis| (1_000..=604_800_000).contains(millis));
+    millis.map(Duration::from_millis).ok_or_else(|| "is not between 1s and 7d".to_owned())
 }
 
 fn nobody(error: io::Error, run_dir: &std::path::Path) -> anyhow::Error {

@@ -8,7 +8,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
@@ -25,6 +25,8 @@ const MARKER: u32 = 0x4a52_4e4c;
 const HEADER_BYTES: usize = 16;
 /// Size below which the file is not worth rewriting.
 const COMPACT_BYTES: u64 = 256 << 10;
+/// Room that a journal keeps behind its end, for some thousand records on a disk that has filled meanwhile.
+const RESERVE_BYTES: u64 = 1 << 20;
 /// Pause before a failed write is tried again, in a new file.
 const RETRY: Duration = Duration::from_millis(500);
 
@@ -96,8 +98,8 @@ impl Keeper {
             move |source| JournalError::Io { operation, path, source }
         };
         let (sum, found) = match fs::read(&path) {
-            Ok(bytes) => match read(&bytes) {
-                Ok(sum) => (sum, Found::Whole),
+            Ok(bytes) => match read_frames(&bytes) {
+                Ok((sum, _)) => (sum, Found::Whole),
                 Err(reason) => {
                     let set_aside = free_name(state_dir);
                     fs::rename(&path, &set_aside).map_err(io("set aside the damaged"))?;
@@ -108,8 +110,17 @@ impl Keeper {
             Err(error) if error.kind() == io::ErrorKind::NotFound => (fresh, Found::Nothing),
             Err(error) => return Err(io("read")(error)),
         };
-        // Always a new file, so that nothing is ever appended to a frame that was cut off.
-        let (file, sum_bytes) = write_sum(&path, &sum).map_err(io("write"))?;
+        let (file, sum_bytes) = match write_sum(&path, &sum) {
+            Err(error) if is_full(&error) && found == Found::Whole => {
+                // The new file may have taken the place of the old one before the error.
+                let bytes = fs::read(&path).map_err(io("read"))?;
+                let torn = read_frames(&bytes).map_err(|reason| io("read")(io::Error::other(reason)))?.1;
+                let whole_bytes = (bytes.len() - torn.len()) as u64;
+                let file = reopen(&path, whole_bytes).map_err(io("open"))?;
+                return Ok((Keeper { path, file, bytes: whole_bytes, sum_bytes: 0, sum }, found));
+            }
+            written => written.map_err(io("write"))?,
+        };
         let bytes = sum_bytes + MAGIC.len() as u64;
         Ok((Keeper { path, file, bytes, sum_bytes, sum }, found))
     }
@@ -126,12 +137,21 @@ impl Keeper {
         }
         let frame = frame(&serde_json::to_vec(records).expect("records are always JSON"));
         if self.bytes + frame.len() as u64 > COMPACT_BYTES.max(8 * self.sum_bytes) {
-            return self.rewrite();
+            match self.rewrite() {
+                // On a full disk the journal grows into its reserve instead.
+                Err(JournalError::Io { source, .. }) if is_full(&source) && self.is_in_place() => {}
+                rewritten => return rewritten,
+            }
         }
         let written = self.file.write_all(&frame).and_then(|()| self.file.sync_data());
         written.map_err(|source| JournalError::Io { operation: "append to", path: self.path.clone(), source })?;
         self.bytes += frame.len() as u64;
         Ok(())
+    }
+
+    /// Whether the open file is still the journal, which a rewrite that fails late may have replaced.
+    fn is_in_place(&self) -> bool {
+        self.file.metadata().is_ok_and(|open| open.nlink() > 0)
     }
 
     /// Writes the sum into a new file and replaces the old one by it.
@@ -161,7 +181,22 @@ fn write_sum(path: &Path, sum: &Journal) -> io::Result<(File, u64)> {
     let mut bytes = MAGIC.to_vec();
     bytes.extend_from_slice(&frame);
     durable::replace(path, &bytes)?;
-    Ok((fs::OpenOptions::new().append(true).open(path)?, frame.len() as u64))
+    Ok((reopen(path, bytes.len() as u64)?, frame.len() as u64))
+}
+
+/// Opens a journal for appending behind its first `whole_bytes`. Nothing is ever appended to a frame that was cut off.
+fn reopen(path: &Path, whole_bytes: u64) -> io::Result<File> {
+    let file = fs::OpenOptions::new().append(true).open(path)?;
+    if file.metadata()?.len() > whole_bytes {
+        file.set_len(whole_bytes).and_then(|()| file.sync_all())?;
+    }
+    // The journal works without its reserve too.
+    let _ = rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::KEEP_SIZE, whole_bytes, RESERVE_BYTES);
+    Ok(file)
+}
+
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 fn frame(payload: &[u8]) -> Vec<u8> {
@@ -206,8 +241,8 @@ fn next(bytes: &[u8]) -> Result<Next<'_>, String> {
 }
 
 /// Adds up everything in `bytes`. Fails, in words, if they are not what was written, except for a last frame that was
-/// cut off.
-fn read(bytes: &[u8]) -> Result<Journal, String> {
+/// cut off, which is returned beside the sum.
+fn read_frames(bytes: &[u8]) -> Result<(Journal, &[u8]), String> {
     let rest = bytes.strip_prefix(MAGIC).ok_or("it does not begin like a journal")?;
     let Next::Payload(payload, mut rest) = next(rest)? else {
         // The first frame is synced before the file gets its name, so a part of it means damage.
@@ -223,7 +258,7 @@ fn read(bytes: &[u8]) -> Result<Journal, String> {
         }
         rest = behind;
     }
-    Ok(sum)
+    Ok((sum, rest))
 }
 
 /// A thread that writes records, many with one sync, and reports when they are durable.
@@ -291,6 +326,35 @@ mod tests {
     use decide::{Begun, Life};
 
     use super::*;
+
+    fn read(bytes: &[u8]) -> Result<Journal, String> {
+        read_frames(bytes).map(|(sum, _)| sum)
+    }
+
+    #[test]
+    fn journal_opens_and_takes_records_on_a_disk_without_space_or_inodes() {
+        crate::storage::contract::with_own_mounts(|| {
+            let folder = tempfile::tempdir().expect("temporary folder");
+            let flags = rustix::mount::MountFlags::empty();
+            rustix::mount::mount("tmpfs", folder.path(), "tmpfs", flags, c"size=4m,nr_inodes=8").expect("a small disk");
+            drop(Keeper::open(folder.path(), fresh()).expect("open"));
+            fs::write(folder.path().join("ballast"), vec![1; 4 << 20]).expect_err("it fills the disk");
+            let mut expected = fresh();
+            for round in 0..2 {
+                let (mut keeper, found) = Keeper::open(folder.path(), fresh()).expect("open");
+                assert_eq!((found, keeper.sum()), (Found::Whole, &expected));
+                // Together they are more than a journal has before it is compacted.
+                for batch in batches().iter().cycle().take(2_400) {
+                    keeper.append(batch).expect("the reserve takes it");
+                }
+                expected = keeper.sum().clone();
+                let _ = fs::remove_file(folder.path().join("journal.new"));
+                (0..8).for_each(|file| drop(File::create(folder.path().join(format!("{round}-{file}")))));
+            }
+            assert_eq!(Keeper::open(folder.path(), fresh()).expect("open").0.sum(), &expected);
+            crate::storage::contract::unmount_when_idle(folder.path());
+        });
+    }
 
     fn fresh() -> Journal {
         Journal::fresh(BootId(u128::MAX - 5), Profile::Default.terms())

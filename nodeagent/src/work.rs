@@ -114,6 +114,7 @@ pub enum NotStarted {
     Failed(String),
     /// Its saved memory was not used, and no process of it has run.
     NotResumed(String),
+    VolumeMissing(String),
 }
 
 impl From<WorkError> for NotStarted {
@@ -123,6 +124,7 @@ impl From<WorkError> for NotStarted {
             WorkError::Storage(StorageError::Claim(claim)) if !matches!(claim.fault, ClaimFault::Storage { .. }) => {
                 NotStarted::Claim(chain(&error))
             }
+            WorkError::Storage(StorageError::VolumeMissing(_)) => NotStarted::VolumeMissing(chain(&error)),
             // The report names the container and the epoch already. Without control characters, the runtime's words
             // cannot be mistaken for an encoded reason.
             WorkError::Driver(DriverError::Runtime { reason, .. }) => {
@@ -409,6 +411,7 @@ impl Work {
                     Ok(()) => Happened::Started,
                     Err(NotStarted::Claim(reason)) => Happened::ClaimRefused { reason: reason.into() },
                     Err(NotStarted::Failed(reason)) => Happened::StartFailed { reason: reason.into() },
+                    Err(NotStarted::VolumeMissing(reason)) => Happened::VolumeMissing { reason: reason.into() },
                     Err(NotStarted::NotResumed(reason)) => Happened::NotResumed { reason: reason.into() },
                 };
                 (epoch, what)
@@ -636,6 +639,7 @@ mod tests {
             incarnation: Incarnation(1),
             policy: OnQuorumLoss::Stop,
             spec: Arc::new(WantedSpec {
+                volume_access: Default::default(),
                 container: ContainerId(container),
                 spec: Arc::new(spec),
                 template: Arc::new(template),

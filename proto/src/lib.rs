@@ -10,6 +10,8 @@ pub mod level;
 pub mod log;
 mod log_filter;
 mod nearest;
+#[cfg(feature = "services")]
+pub mod own_disk;
 pub mod program_output;
 pub mod snapshot;
 pub mod ssh_keys;

@@ -79,4 +79,5 @@ pub use model::template::*;
 pub use model::time::*;
 pub use model::tunnel::*;
 pub use model::update::*;
+pub use model::volume::{VolumeAccess, VolumeState};
 pub use state::{Bootstrap, Brake, Claim, PersistentState, State};

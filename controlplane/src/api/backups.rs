@@ -314,6 +314,9 @@ async fn read_newest(
         }
         problem
     })?;
+    if !asked.even_if_flawed {
+        backup_history::choice::ensure_sound(chosen.backup)?;
+    }
     // The last good backup is no news to somebody who asks for an older one.
     chosen.notes.extend(chosen.last_good.take().filter(|_| until_unix_ms == 0));
     if let Some(early) = early.filter(|_| likely.is_some_and(|it| *it.id == chosen.backup.id)) {

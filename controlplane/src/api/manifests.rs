@@ -225,6 +225,7 @@ fn plan(active: &ActiveMember, state: &State, asked: &v1::PlanManifestRequest) -
             spec: Some(spec),
             desired: asked.desired,
             restart: asked.restart,
+            change_template: asked.change_template,
             update_mask: mask_of("containers"),
             ..v1::ApplyContainerRequest::default()
         };

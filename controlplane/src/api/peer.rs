@@ -54,6 +54,7 @@ fn check(active: &ActiveMember, hello: &wire::PeerHello) -> Result<Hello, Handsh
     let who = active.credentials.check(hello, view.state.as_ref(), active.handle.status().leader)?;
     active.credentials.note_address(hello, view.state.as_ref(), None);
     active.handle.levels().heard(who.member, hello.feature_level);
+    active.handle.low_disks.note(who.member, hello.is_disk_low);
     if view.state.as_ref().is_none_or(|state| state.member(who.member).is_none()) {
         active.handle.addresses().heard(who.member, &hello.address);
     }

@@ -316,7 +316,7 @@ fn sample(asked: Moment, read: &wire::ClocksRead) -> ClockSample {
 fn judged(name: &str, addresses: &[(&str, &str)], found: wire::MachineChecked) -> Vec<Check> {
     let mut checks = vec![match &*found.sync_fault {
         "" => validation::sync(name, Span(found.sync_ns), found.syncs as usize),
-        fault => validation::unmeasured("disk-sync", name, fault, "repair the disk that holds the agent's files"),
+        fault => validation::unwritable(name, fault),
     }];
     for ((member, address), found) in addresses.iter().zip(&found.connections) {
         let link = match found.fault() {

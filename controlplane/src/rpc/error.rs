@@ -117,9 +117,10 @@ pub fn no_state() -> Problem {
 pub fn handshake_failed(error: HandshakeError) -> Problem {
     let code = match error {
         HandshakeError::NotAHello => Code::InvalidArgument,
-        HandshakeError::OtherCluster | HandshakeError::OtherGeneration | HandshakeError::Copy | HandshakeError::TooOld => {
-            Code::FailedPrecondition
-        }
+        HandshakeError::OtherCluster
+        | HandshakeError::OtherGeneration
+        | HandshakeError::Copy
+        | HandshakeError::TooOld => Code::FailedPrecondition,
         HandshakeError::UnknownMember | HandshakeError::WrongSecret => Code::Unauthenticated,
     };
     Problem::new(code, error.reason(), error.to_string())

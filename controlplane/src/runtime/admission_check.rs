@@ -16,6 +16,7 @@ use cluster::query::placement::{NoStandby, without_standby};
 use cluster::{Command, Revision};
 use tokio::sync::{oneshot, watch};
 
+use super::fencing::Fences;
 use super::handle::View;
 
 /// Maximum age of an alarm.
@@ -65,10 +66,11 @@ impl Drop for CapacityHold {
 
 impl AdmissionCheck {
     /// Starts the thread; it ends when the last copy of the returned value is dropped.
-    pub fn start(view: watch::Receiver<Arc<View>>) -> AdmissionCheck {
+    pub fn start(view: watch::Receiver<Arc<View>>, fences: Fences) -> AdmissionCheck {
         let ((jobs, queue), (told, cover)) = (channel(), watch::channel(Cover::default()));
         let mut thread = Weighing {
             view,
+            fences,
             queue,
             told,
             waiting: VecDeque::new(),
@@ -102,6 +104,7 @@ impl AdmissionCheck {
 
 struct Weighing {
     view: watch::Receiver<Arc<View>>,
+    fences: Fences,
     queue: Receiver<Job>,
     told: watch::Sender<Cover>,
     /// Commands in the order in which they arrived.
@@ -176,7 +179,10 @@ impl Weighing {
             return;
         }
         // Only the leader raises the alarms.
-        let cover = view.leads.then(|| Cover { gap: gap(state), without_standby: without_standby(state).into() });
+        let cover = view.leads.then(|| Cover {
+            gap: gap(state),
+            without_standby: without_standby(state, |node| self.fences.has_method_for(node)).into(),
+        });
         self.told.send_replace(cover.unwrap_or_default());
         // In a large cluster the looks take at most a fifth of this thread.
         self.looked = (began + LOOK_EVERY.max(began.elapsed() * 5), Some((state.revision(), view.leads)));

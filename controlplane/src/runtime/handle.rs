@@ -130,6 +130,7 @@ pub struct Handle {
     pub events: Arc<Events>,
     /// The last plan has ended in a panic.
     pub planner_has_failed: Arc<AtomicBool>,
+    pub low_disks: super::low_disks::LowDisks,
     pub loads: crate::usage_history::Loads,
     messages: mpsc::Sender<Message>,
     pub(super) fast_path: FastPath,
@@ -151,6 +152,7 @@ cluster::shareable!(Handle {
     id,
     events,
     planner_has_failed,
+    low_disks,
     loads,
     messages,
     fast_path,
@@ -265,12 +267,14 @@ impl Handle {
             watch::Receiver<Arc<Status>>,
             watch::Receiver<bool>,
         ),
+        fences: super::fencing::Fences,
     ) -> Handle {
-        let admission_check = AdmissionCheck::start(view.clone());
+        let admission_check = AdmissionCheck::start(view.clone(), fences);
         Handle {
             id,
             events,
             planner_has_failed: Arc::default(),
+            low_disks: Default::default(),
             loads: Default::default(),
             messages,
             fast_path: FastPath::default(),

@@ -15,6 +15,7 @@ mod planning;
 mod admission_check;
 mod peers;
 mod new_addresses;
+mod low_disks;
 mod commit_notices;
 mod suspects;
 pub mod wire;

@@ -119,6 +119,7 @@ impl Credentials {
             new_peer_address: moved.as_ref().map(|it| it.peer.to_string()).unwrap_or_default(),
             new_api_address: moved.and_then(|it| it.api).as_deref().unwrap_or_default().to_owned(),
             run: self.run,
+            is_disk_low: false,
             cluster: Bytes::copy_from_slice(&self.cluster.0.to_be_bytes()),
             generation: self.generation.number,
             generation_id: proto::convert::generation_id(self.generation),
@@ -313,7 +314,8 @@ pub enum LinkError {
 
 impl Shared {
     fn hello(&self, durable: LogPoint, to: MemberId) -> wire::PeerHello {
-        self.credentials.hello(durable, self.handle.view().state.as_ref(), Some(to))
+        let hello = self.credentials.hello(durable, self.handle.view().state.as_ref(), Some(to));
+        wire::PeerHello { is_disk_low: self.handle.low_disks.has(self.credentials.member), ..hello }
     }
 
     fn link(self: &Arc<Shared>, peer: MemberId, kind: Kind) -> Link {
@@ -363,7 +365,8 @@ impl Shared {
         // Read this before anything is acknowledged on this stream: later values can only be higher.
         let durable = self.handle.durable().await.ok_or(LinkError::Ending)?;
         let own = self.hello(durable, peer);
-        let reported = own.new_peer_address.clone();
+        let news = |hello: &wire::PeerHello| (hello.new_peer_address.clone(), hello.is_disk_low);
+        let reported = news(&own);
         let Greeted { hello, out, mut answers } = greet(client, kind, own).await?;
         let view = self.handle.view();
         let who = self.credentials.check(&hello, view.state.as_ref(), self.handle.status().leader)?;
@@ -386,7 +389,7 @@ impl Shared {
                         return Err(LinkError::Moves);
                     }
                     // The stream for leases carries the news, so that Raft's is not interrupted.
-                    if kind == Kind::Lease && self.hello(durable, peer).new_peer_address != reported {
+                    if kind == Kind::Lease && news(&self.hello(durable, peer)) != reported {
                         return Err(LinkError::HelloOutdated);
                     }
                 }
@@ -448,7 +451,8 @@ pub async fn identify(credentials: &Credentials, handle: &Handle, address: &str)
     let view = handle.view();
     let greeting = async {
         let client = dial(address, credentials.encryption.connector()).await?;
-        greet(client, Kind::Lease, credentials.hello(LogPoint::default(), view.state.as_ref(), None)).await
+        let hello = credentials.hello(LogPoint::default(), view.state.as_ref(), None);
+        greet(client, Kind::Lease, wire::PeerHello { is_disk_low: handle.low_disks.has(handle.id), ..hello }).await
     };
     let hello = tokio::time::timeout(IDENTIFY_WITHIN, greeting).await.map_err(|_| LinkError::Closed)??.hello;
     credentials.check(&hello, view.state.as_ref(), handle.status().leader)?;

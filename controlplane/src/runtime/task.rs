@@ -93,7 +93,7 @@ impl Runtime {
         let status = watch::Sender::new(Arc::new(replica.status()));
         let has_lost_majority = watch::Sender::new(replica.has_lost_majority());
         let published = (view.subscribe(), status.subscribe(), has_lost_majority.subscribe());
-        let handle = Handle::new(id, events, messages, Arc::clone(&waiting), published);
+        let handle = Handle::new(id, events, messages, Arc::clone(&waiting), published, fences.clone());
 
         let (arrivals, staging) = (Arrivals::default(), Staging::default());
         let tell = |handle: &Handle| {

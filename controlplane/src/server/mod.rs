@@ -445,6 +445,7 @@ impl Server {
         });
         let tasks = vec![
             self.streams.spawn(crate::loops::run(Arc::clone(&active))),
+            tokio::spawn(active.handle.low_disks.clone().watch(active.handle.id, self.config.data_dir.clone())),
             self.streams.spawn(crate::notify::report_outages(Arc::clone(&active))),
             tokio::spawn(crate::event_log::run(active.handle.clone(), logged, committed)),
             tokio::spawn(crate::ca_sync::run(Arc::clone(&active))),

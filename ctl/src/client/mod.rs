@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::future::Future;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use prost::Message;
@@ -77,6 +77,8 @@ pub struct Client {
     servers: Mutex<Vec<String>>,
     /// Note about the age of the last answer, if no majority was asked, until it is printed.
     stale: Mutex<Option<String>>,
+    /// The last answer came from a member without a majority.
+    lacks_majority: AtomicBool,
     /// Repeats changes until the time limit, even if every member has lost the majority.
     waits_for_majority: bool,
     /// Lets reads fail while there is no majority.
@@ -147,6 +149,7 @@ impl Client {
             channels: Mutex::default(),
             servers: Mutex::new(servers),
             stale: Mutex::default(),
+            lacks_majority: AtomicBool::default(),
             waits_for_majority: false,
             insists_on_majority: false,
             chosen_id: Mutex::default(),
@@ -365,6 +368,7 @@ impl Client {
 
     /// Takes the answer of `server` and notes its age, if no majority was asked.
     fn answered<R>(&self, server: &str, reply: Response<R>) -> R {
+        self.lacks_majority.store(reply.metadata().contains_key(NO_MAJORITY), Ordering::Relaxed);
         if reply.metadata().contains_key(STATE_AGE) {
             let note = match reply.metadata().contains_key(NO_MAJORITY) {
                 true => no_majority_note(server, age(&reply)),
@@ -374,6 +378,11 @@ impl Client {
         }
         self.prefer(server);
         reply.into_inner()
+    }
+
+    /// Whether the last answer is an old state that a member has given for want of a majority.
+    pub fn lacks_majority(&self) -> bool {
+        self.lacks_majority.load(Ordering::Relaxed)
     }
 
     /// Returns the note about the age of the last answer, once.

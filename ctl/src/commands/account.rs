@@ -63,7 +63,7 @@ pub enum Account {
         #[arg(long, default_value = "", hide_default_value = true)]
         label: String,
         /// Time until the token expires [default: never]
-        #[arg(long, value_name = "TIME", value_parser = args::span)]
+        #[arg(long, value_name = "TIME", value_parser = args::long_span)]
         expires: Option<Duration>,
     },
     /// Revokes a token, effective immediately

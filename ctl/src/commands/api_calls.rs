@@ -56,7 +56,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("node return n", &["NodeService.Return"]),
     ("node leave n --wait", &["NodeService.Leave", "NodeService.Get", WATCH]),
     ("node confirm-down n --reason seen --incarnation 1 --i-verified", &["NodeService.ConfirmDown"]),
-    ("node remove n", &["NodeService.Remove", "PlanService.Foresee"]),
+    ("node remove n", &["NodeService.Remove"]),
     ("template register t", &["TemplateService.Register"]),
     ("template import t --from /srv/t.tar --storage s", &[IMPORT]),
     ("template import t --from Cargo.toml --storage s", &["StorageService.Upload", IMPORT]),
@@ -98,13 +98,13 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("network set n --default", &["NetworkService.SetDefault"]),
     (
         "network set n --name-server 10.0.0.2",
-        &["NetworkService.Get", "ManifestService.Plan", "NetworkService.SetNameServers"],
+        &["NetworkService.Get", "ManifestService.Plan", "NetworkService.Register"],
     ),
     ("network set n --mtu 9000", &["NetworkService.Get", "ManifestService.Plan", "NetworkService.Register"]),
     ("network list", &["NetworkService.List"]),
     ("network remove n", &["NetworkService.Remove"]),
     ("service add s --address n --port 80", &["BalanceService.Create", "BalanceService.Get", WATCH]),
-    ("service set s --drain 0", &["BalanceService.Get", "BalanceService.Apply"]),
+    ("service set s --drain 0", &["BalanceService.Apply"]),
     ("service show s", &["BalanceService.Get"]),
     ("service list", &["BalanceService.List"]),
     ("service stats s", &["BalanceService.Stats"]),
@@ -115,7 +115,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ("service end-drain s c", &["BalanceService.EndDrain"]),
     ("service remove s", &["BalanceService.Remove"]),
     ("disk add d --storage s --size 1GiB", &["DiskService.Create", "DiskService.Get"]),
-    ("disk set d --together", &["DiskService.Get", "DiskService.Apply"]),
+    ("disk set d --together", &["DiskService.Apply"]),
     ("disk show d", &["DiskService.Get"]),
     ("disk list", &["DiskService.List"]),
     ("disk move d --no-wait", &["DiskService.Get", "DiskService.Move"]),
@@ -217,7 +217,7 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
     ),
     ("container batch-annotate EMPTY-ITEMS", &["ContainerService.BatchAnnotate"]),
     ("group add g", &["GroupService.Add"]),
-    ("group set g --failback idle", &["GroupService.Get", "GroupService.Apply"]),
+    ("group set g --failback idle", &["GroupService.Apply"]),
     ("group list", &["GroupService.List"]),
     ("group show g", &["GroupService.Get"]),
     ("group start g", &["GroupService.Start", "ClusterService.GetShutdown"]),
@@ -229,12 +229,13 @@ pub const COMMANDS: &[(&str, &[&str])] = &[
         &["BackupTargetService.List", "BackupTargetService.Apply", "BackupTargetService.Check"],
     ),
     ("alarms", &["NotificationService.ListAlarms"]),
+    ("notify add t program:p", &["NotificationService.List", "NotificationService.Apply"]),
     ("notify set t program:p", &["NotificationService.Apply"]),
     ("notify list", &["NotificationService.List"]),
     ("notify history", &["NotificationService.List"]),
     ("notify test t", &["NotificationService.Test"]),
     ("notify remove t", &["NotificationService.Remove"]),
-    ("backup target set t", &["BackupTargetService.List"]),
+    ("backup target set t", &["BackupTargetService.Apply"]),
     ("backup target list", &["BackupTargetService.List"]),
     ("backup target check t", &["BackupTargetService.Check"]),
     ("backup target password t", &["BackupTargetService.GetPassword"]),
@@ -432,7 +433,10 @@ mod tests {
     fn every_method_with_a_route_has_a_command() {
         let called = methods();
         let is_for_page = |path: &str| path.contains(".DashboardService/") || path.ends_with(".ManifestService/Read");
-        for route in proto::rest::routes().iter().filter(|route| !is_for_page(&route.grpc_path)) {
+        // `network set` does the same by `Register` with a mask.
+        let is_shorthand = |path: &str| path.ends_with(".NetworkService/SetNameServers");
+        let routes = proto::rest::routes().iter();
+        for route in routes.filter(|route| !is_for_page(&route.grpc_path) && !is_shorthand(&route.grpc_path)) {
             let name = route.grpc_path.trim_start_matches("/quorate.v1.").replace('/', ".");
             assert!(called.contains(&name.as_str()), "{name} has no command");
         }

@@ -7,6 +7,7 @@ use proto::v1;
 use super::container::{replacing, snapshots};
 use crate::args;
 use crate::errors::CliError;
+use crate::masks;
 use crate::output::{dash, facts, memory, space, table, utc, word};
 use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus};
 
@@ -160,12 +161,14 @@ pub async fn run(session: &Session, command: Disk) -> Result<()> {
             Ok(())
         }
         Disk::Set { name, size, mode, together, apart } => {
-            let before = get(session, &name).await?;
-            let (size_bytes, mode) = (size.unwrap_or(before.size_bytes), mode.map_or(before.mode, Mode::message));
-            let (storage, device, together) = (before.storage, before.device, together || before.together && !apart);
-            let disk =
-                v1::Disk { name: name.clone(), storage, size_bytes, device, mode, together, ..Default::default() };
-            let request = v1::ApplyDiskRequest { request_id, disk: Some(disk), ..Default::default() };
+            let update_mask = masks::given([
+                ("size_bytes", size.is_some()),
+                ("mode", mode.is_some()),
+                ("together", together || apart),
+            ])?;
+            let (size_bytes, mode) = (size.unwrap_or_default(), mode.map_or(0, Mode::message));
+            let disk = v1::Disk { name: name.clone(), size_bytes, mode, together, ..Default::default() };
+            let request = v1::ApplyDiskRequest { request_id, disk: Some(disk), update_mask };
             session.change(request, &format!("change disk {name}"), &format!("disk {name} is changed")).await
         }
         Disk::Show { name, stale } => {

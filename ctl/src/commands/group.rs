@@ -6,6 +6,7 @@ use proto::v1;
 
 use super::plan::Planning;
 use crate::args;
+use crate::masks;
 use crate::output::{dash, facts, table, time, word};
 use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus};
 
@@ -94,7 +95,7 @@ pub struct Target {
 
 impl Spec {
     /// Returns `before` with the options that were given.
-    fn over(self, before: v1::GroupSpec) -> v1::GroupSpec {
+    fn message(self) -> v1::GroupSpec {
         let words = |text: &str, between: char| -> Vec<String> {
             text.split(between).map(str::trim).filter(|word| !word.is_empty()).map(str::to_owned).collect()
         };
@@ -102,12 +103,12 @@ impl Spec {
             |text: String| words(&text, '/').iter().map(|tier| v1::OwnerTier { nodes: words(tier, ',') }).collect();
         v1::GroupSpec {
             name: self.group,
-            possible_owners: self.owners.map_or(before.possible_owners, |text| words(&text, ',')),
-            preferred_owners: self.prefer.map_or(before.preferred_owners, tiers),
-            failover: self.failovers.or(before.failover),
-            failback: self.failback.unwrap_or(before.failback),
-            failback_by_restart: self.failback_by_restart.unwrap_or(before.failback_by_restart),
-            failback_after_ms: self.failback_after.or(before.failback_after_ms),
+            possible_owners: words(&self.owners.unwrap_or_default(), ','),
+            preferred_owners: self.prefer.map(tiers).unwrap_or_default(),
+            failover: self.failovers,
+            failback: self.failback.unwrap_or_default(),
+            failback_by_restart: self.failback_by_restart.unwrap_or_default(),
+            failback_after_ms: self.failback_after,
         }
     }
 }
@@ -117,13 +118,20 @@ pub async fn run(session: &Session, command: Group) -> Result<()> {
     match command {
         Group::Add(spec) => {
             let group = spec.group.clone();
-            let request = v1::AddGroupRequest { request_id, spec: Some(spec.over(v1::GroupSpec::default())) };
+            let request = v1::AddGroupRequest { request_id, spec: Some(spec.message()) };
             session.change(request, &format!("add group {group}"), &format!("group {group} is added")).await
         }
         Group::Set(spec) => {
             let group = spec.group.clone();
-            let spec = Some(spec.over(get(session, &group).await?.spec.unwrap_or_default()));
-            let request = v1::ApplyGroupRequest { request_id, spec, ..Default::default() };
+            let update_mask = masks::given([
+                ("possible_owners", spec.owners.is_some()),
+                ("preferred_owners", spec.prefer.is_some()),
+                ("failover", spec.failovers.is_some()),
+                ("failback", spec.failback.is_some()),
+                ("failback_by_restart", spec.failback_by_restart.is_some()),
+                ("failback_after_ms", spec.failback_after.is_some()),
+            ])?;
+            let request = v1::ApplyGroupRequest { request_id, spec: Some(spec.message()), update_mask };
             session.change(request, &format!("change group {group}"), &format!("group {group} is changed")).await
         }
         Group::List { stale } => {
@@ -154,14 +162,15 @@ pub async fn run(session: &Session, command: Group) -> Result<()> {
             let change = planning.order(session, request, &format!("move group {group}")).await?;
             let begun = change.as_ref().map(|change| change.revision);
             let moved = follow(session, &group, change, "moving", wait.or(true)).await;
-            if let Some(revision) = begun.filter(|_| wait.or(true)) {
-                crate::commands::warnings::warn_of_losses(session, revision).await;
-            }
+            let losses = match begun.filter(|_| wait.or(true)) {
+                Some(revision) => crate::commands::warnings::ensure_no_losses(session, revision).await,
+                None => Ok(()),
+            };
             match moved? {
                 Some(now) if now.node != now.home => {
                     bail!("group {group} runs on {} instead; `quoratectl group show {group}` shows why", now.node)
                 }
-                _ => Ok(()),
+                _ => losses,
             }
         }
         Group::Remove { group } => {
@@ -210,6 +219,10 @@ async fn follow(
     let now = settled.await?;
     let on = if now.members.iter().any(|member| member.ready) { format!(" on {}", now.node) } else { String::new() };
     session.print("Group", &now, || format!("group {group} is {}{on}", state(&now)));
+    let is_down = |it: &&v1::GroupMember| !it.is_optional && !it.ready && it.state() != v1::ContainerState::Stopped;
+    if let Some(member) = now.members.iter().find(is_down).filter(|_| now.state() == v1::GroupState::PartlyRunning) {
+        bail!("{} does not run: {}", member.container, member.text);
+    }
     Ok(Some(now))
 }
 

@@ -6,14 +6,22 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand, ValueEnum};
 use proto::v1;
 
+use crate::errors::CliError;
+use crate::masks;
 use crate::output::{count, escaped, table, time, utc, word};
 use crate::session::Session;
 use crate::{args, text};
 
 #[derive(Subcommand)]
 pub enum Notify {
-    /// Adds a target, or replaces the one with that name
-    #[command(alias = "add")]
+    /// Adds a target
+    #[command(mut_arg("address", |address| address.required(true)))]
+    #[command(
+        after_help = "Example: quoratectl notify add ops smtp://mail.example.org:25 --from quorate@example.org --to ops@example.org"
+    )]
+    Add(Target),
+    /// Changes a target; omitted options keep their values, and '' clears one
+    #[command(after_help = "Example: quoratectl notify set ops --severity critical")]
     Set(Target),
     /// Lists the targets, without their secrets
     #[command(alias = "ls")]
@@ -47,18 +55,15 @@ enum Severity {
 }
 
 #[derive(Args)]
-#[command(
-    after_help = "Example: quoratectl notify set ops smtp://mail.example.org:25 --from quorate@example.org --to ops@example.org"
-)]
 pub struct Target {
     /// Name of the target
     name: String,
     /// https://… or http://… for a webhook, smtp://HOST:PORT or smtps://HOST:PORT for mail, or program:NAME for a program in
     /// /etc/quorate/notify on each member
-    address: String,
-    /// Lowest severity that it gets
-    #[arg(long, value_enum, ignore_case = true, default_value = "warning")]
-    severity: Severity,
+    address: Option<String>,
+    /// Lowest severity that it gets; a new target gets warnings too
+    #[arg(long, value_enum, ignore_case = true)]
+    severity: Option<Severity>,
     /// Send it a ping at this interval instead of messages, for a service that calls you when the pings end
     #[arg(long, value_name = "TIME", value_parser = args::positive_millis, conflicts_with = "severity")]
     ping: Option<u64>,
@@ -93,7 +98,29 @@ pub async fn alarms(session: &Session) -> Result<v1::Severity> {
 
 pub async fn run(session: &Session, command: Notify) -> Result<()> {
     match command {
-        Notify::Set(target) => set(session, target).await,
+        Notify::Add(target) => {
+            let listed =
+                session.client.ask(v1::ListNotificationsRequest::default()).await.context("list the targets")?;
+            if listed.targets.iter().any(|it| it.name == target.name) {
+                let next = format!("`quoratectl notify set {}` changes it", target.name);
+                bail!(CliError::refused(format!("notification target {} exists already", target.name), next));
+            }
+            apply(session, target, Vec::new()).await
+        }
+        Notify::Set(target) => {
+            let update_mask = masks::given([
+                ("channel.address", target.address.is_some()),
+                ("channel.headers", !target.header.is_empty()),
+                ("channel.body", target.body.is_some()),
+                ("channel.from", target.from.is_some()),
+                ("channel.to", !target.to.is_empty()),
+                ("channel.login", target.login_file.is_some()),
+                ("severity", target.severity.is_some()),
+                // A target gets either messages or pings.
+                ("ping_every_ms", target.ping.is_some() || target.severity.is_some()),
+            ])?;
+            apply(session, target, update_mask).await
+        }
         Notify::List(read) => list(session, read, |reply| targets(&reply.targets)).await,
         Notify::History(read) => list(session, read, |reply| messages(&reply.messages)).await,
         Notify::Test { name } => {
@@ -115,13 +142,14 @@ pub async fn run(session: &Session, command: Notify) -> Result<()> {
     }
 }
 
-async fn set(session: &Session, target: Target) -> Result<()> {
+/// An empty `update_mask` stands for all fields.
+async fn apply(session: &Session, target: Target, update_mask: Vec<String>) -> Result<()> {
     let Target { name, address, severity, ping, header, body, from, to, login_file } = target;
     let login = login_file.map(|file| text::read(&file)).transpose()?.unwrap_or_default();
-    let (body, from) = (body.unwrap_or_default(), from.unwrap_or_default());
+    let [address, body, from] = [address, body, from].map(Option::unwrap_or_default);
     let severity = match severity {
-        Severity::Warning => v1::Severity::Warning,
-        Severity::Critical => v1::Severity::Critical,
+        None | Some(Severity::Warning) => v1::Severity::Warning,
+        Some(Severity::Critical) => v1::Severity::Critical,
     };
     let target = v1::NotificationTarget {
         name: name.clone(),
@@ -130,8 +158,7 @@ async fn set(session: &Session, target: Target) -> Result<()> {
         ping_every_ms: ping.unwrap_or_default(),
         ..Default::default()
     };
-    let request =
-        v1::ApplyNotificationTargetRequest { request_id: String::new(), target: Some(target), ..Default::default() };
+    let request = v1::ApplyNotificationTargetRequest { request_id: String::new(), target: Some(target), update_mask };
     let done = format!("notification target {name} is set; `quoratectl notify test {name}` tries it");
     session.change(request, &format!("set notification target {name}"), &done).await
 }

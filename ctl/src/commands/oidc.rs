@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use proto::v1;
 
 use super::account::{Role, role_word};
+use crate::masks;
 use crate::output::{table, word};
 use crate::session::Session;
 
@@ -117,6 +118,16 @@ async fn set(session: &Session, given: Settings) -> Result<()> {
         true => "the OIDC settings are changed",
         false => "OIDC is on, without mappings; `quoratectl oidc map` gives people a role",
     };
+    let update_mask = masks::given([
+        ("issuer", given.issuer.is_some()),
+        ("client_id", given.client_id.is_some()),
+        ("client_secret", given.client_secret_file.is_some()),
+        ("redirect_url", given.redirect_url.is_some()),
+        ("scopes", given.scopes.is_some()),
+        ("groups_claim", given.groups_claim.is_some()),
+        ("ca", given.ca_cert.is_some()),
+    ])?;
+    // A leader of 0.6.0 ignores the mask, so the other fields are sent too.
     let old = same.unwrap_or_default();
     let text = |file: Option<PathBuf>| file.map(|file| crate::text::read(&file)).transpose();
     let provider = v1::OidcProvider {
@@ -128,7 +139,7 @@ async fn set(session: &Session, given: Settings) -> Result<()> {
         groups_claim: given.groups_claim.unwrap_or(old.groups_claim),
         ca: text(given.ca_cert)?.unwrap_or(old.ca),
     };
-    let request = v1::SetOidcRequest { request_id: String::new(), provider: Some(provider) };
+    let request = v1::SetOidcRequest { request_id: String::new(), provider: Some(provider), update_mask };
     // The member waits for the provider.
     let change = session.client.ask_slowly(request).await.context("set the OIDC provider")?;
     session.print_change(&change, done);

@@ -7,6 +7,7 @@ use proto::v1;
 use super::network;
 use crate::args;
 use crate::errors::CliError;
+use crate::masks;
 use crate::output::{dash, facts, memory, table, time, word};
 use crate::session::{Awaited, PATIENCE, Session, Wait, WaitStatus};
 
@@ -201,11 +202,9 @@ pub async fn run(session: &Session, command: Service) -> Result<()> {
             added(session, &name, change, wait).await
         }
         Service::Set { name, rules, drain } => {
-            let before = get(session, &name).await?;
-            let rules = if rules.is_empty() { before.rules } else { rules };
-            let (addresses, drain_ms) = (before.addresses, drain.or(before.drain_ms));
-            let service = Some(v1::Service { name: name.clone(), addresses, rules, drain_ms, ..Default::default() });
-            let request = v1::ApplyServiceRequest { request_id, service, ..Default::default() };
+            let update_mask = masks::given([("rules", !rules.is_empty()), ("drain_ms", drain.is_some())])?;
+            let service = Some(v1::Service { name: name.clone(), rules, drain_ms: drain, ..Default::default() });
+            let request = v1::ApplyServiceRequest { request_id, service, update_mask };
             session.change(request, &format!("change service {name}"), &format!("service {name} is changed")).await
         }
         Service::Show { name, stale } => {

@@ -31,10 +31,13 @@ impl Monitoring {
     }
 }
 
-pub async fn run(session: &Session) -> Result<v1::Severity> {
+pub async fn run(session: &Session, monitoring: Monitoring) -> Result<v1::Severity> {
     let overview =
         session.client.ask(v1::OverviewRequest::default()).await.context("read the status of the cluster")?;
-    let has_alarms = overview.status.as_ref().is_some_and(|status| !status.alarms.is_empty());
+    let alarms = match monitoring.exit_code && overview.no_majority.is_none() {
+        true => session.client.ask(v1::ListAlarmsRequest {}).await.context("list the alarms")?.alarms,
+        false => Vec::new(),
+    };
     let v1::Verdict { tone, headline, detail, findings, .. } =
         overview.verdict.clone().unwrap_or_else(|| of_older_member(overview));
     let programs = || {
@@ -51,7 +54,7 @@ pub async fn run(session: &Session) -> Result<v1::Severity> {
     });
     // A container that starts has the headline for a moment, and must not clear a monitor's warning. A shutdown has a calm
     // tone, but is an alarm.
-    let least = if has_alarms { v1::Severity::Warning } else { v1::Severity::Unspecified };
+    let least = alarms.iter().map(v1::Alarm::severity).max().unwrap_or_default();
     Ok(findings.iter().map(|it| severity(&it.tone)).fold(severity(&tone).max(least), Ord::max))
 }
 

@@ -74,7 +74,7 @@ pub enum Storage {
         /// Name of the storage
         name: String,
         /// Limit each sync and verification of a mirror to this much a second, such as 50MiB [default: 200MiB]
-        #[arg(long, value_name = "SIZE", value_parser = rate, group = "settings")]
+        #[arg(long, value_name = "RATE", value_parser = args::rate, group = "settings")]
         sync_rate: Option<u64>,
         /// Verify each mirrored volume at this interval, or `never` [default: 30d]
         #[arg(long, value_name = "TIME", value_parser = interval, group = "settings")]
@@ -222,17 +222,12 @@ impl StorageOptions {
     }
 }
 
-/// Parses bytes a second, with or without `/s`.
-fn rate(text: &str) -> Result<u64, String> {
-    args::bytes(text.trim().trim_end_matches("/s"))
-}
-
 /// Parses a time in milliseconds; 0 is never.
 fn interval(text: &str) -> Result<u64, String> {
     if ["never", "off", "0"].contains(&text.trim().to_lowercase().as_str()) {
         Ok(0)
     } else {
-        args::positive_millis(text)
+        args::positive_long_millis(text)
     }
 }
 

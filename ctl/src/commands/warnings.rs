@@ -17,14 +17,13 @@ pub async fn note_delayed_start(session: &Session) {
 /// The kinds of events that tell of a live migration that has done harm.
 pub const LOSSES: [&str; 2] = ["memory-lost", "network-state-lost"];
 
-/// Warns of what live migrations have lost from that revision on, for commands that move many containers.
-pub async fn warn_of_losses(session: &Session, from_revision: u64) {
-    // One request for each, because an older member refuses a kind that it does not know.
-    for kind in LOSSES {
-        let filter = Some(v1::EventFilter { kinds: vec![kind.to_owned()], ..v1::EventFilter::default() });
-        let request = v1::ListEventsRequest { from_revision, filter, ..Default::default() };
-        for event in session.client.ask_all(request).await.map(|reply| reply.events).unwrap_or_default() {
-            eprintln!("warning: {}", event.text);
-        }
-    }
+/// Prints what live migrations have lost from that revision on, and errs if there is anything. For commands that move
+/// many containers.
+pub async fn ensure_no_losses(session: &Session, from_revision: u64) -> anyhow::Result<()> {
+    let filter = Some(v1::EventFilter { kinds: LOSSES.map(str::to_owned).into(), ..v1::EventFilter::default() });
+    let request = v1::ListEventsRequest { from_revision, filter, ..Default::default() };
+    let events = session.client.ask_all(request).await?.events;
+    events.iter().for_each(|event| eprintln!("{}", event.text));
+    anyhow::ensure!(events.is_empty(), "not every container has migrated unharmed; see `quoratectl alarms`");
+    Ok(())
 }

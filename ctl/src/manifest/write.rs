@@ -135,7 +135,8 @@ fn plain(text: &str) -> String {
     let inner = |c: char| c.is_ascii_alphanumeric() || "_./-".contains(c);
     // A number with a unit is text to every parser.
     let digits = text.trim_start_matches(|c: char| c.is_ascii_digit());
-    let unit = digits.len() < text.len() && ["KiB", "MiB", "GiB", "TiB", "B", "ms", "s", "m", "h"].contains(&digits);
+    let unit =
+        digits.len() < text.len() && ["KiB", "MiB", "GiB", "TiB", "B", "ms", "s", "m", "min", "h"].contains(&digits);
     if unit || begins && word && text.chars().all(inner) { text.to_owned() } else { output::quoted(text) }
 }
 
@@ -143,7 +144,7 @@ fn plain(text: &str) -> String {
 /// numbers are text in JSON.
 pub fn amount(name: &str, value: &Value) -> Option<Value> {
     const BYTES: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-    const MILLIS: [(&str, u64); 3] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000)];
+    const MILLIS: [(&str, u64); 3] = [("h", 3_600_000), ("min", 60_000), ("s", 1_000)];
     let (units, least): (&[_], _) = match name {
         name if name.ends_with("_bytes") => (&BYTES, "B"),
         name if name.ends_with("_ms") => (&MILLIS, "ms"),

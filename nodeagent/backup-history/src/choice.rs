@@ -54,6 +54,23 @@ impl Chosen<'_> {
     }
 }
 
+/// Errs if a restore must not take `backup` unless somebody has chosen it by its id.
+pub fn ensure_sound(backup: &Backup) -> Result<(), Problem> {
+    let flaw = match backup {
+        Backup { smeared: true, .. } => "is not crash-consistent",
+        Backup { repaired: true, .. } => "was repaired or rewritten by restic, so files may be missing",
+        Backup { left_out, .. } if !left_out.is_empty() => &format!("has {left_out}"),
+        _ => return Ok(()),
+    };
+    let (id, name) = (short(&backup.id), &backup.name);
+    let mut hint = format!("--backup {id} takes it all the same");
+    if !backup.consistent_id.is_empty() {
+        hint += &format!(", and --backup {} the last consistent one", short(&backup.consistent_id));
+    }
+    Err(Problem::new(Code::FailedPrecondition, "flawed-backup", format!("the newest backup of {name} {flaw}"))
+        .hint(hint))
+}
+
 impl<'s> Living<'s> {
     pub fn of(state: &'s State, target: &'s BackupTarget) -> Living<'s> {
         let containers = state.containers().filter(|it| it.desired != Desired::Deleted);

@@ -16,8 +16,10 @@ const CLUSTER_NAME: &str = "cluster-name=";
 /// Before the name of each shared disk in it, and before its `NAME:ID`.
 pub const DISK: &str = "disk=";
 const DISK_ID: &str = "disk-id=";
-/// Before the path of a file that was left out.
-pub const LEFT_OUT: &str = "left-out=";
+/// Before the bytes that the draft of this backup has added.
+pub const ADDED_BEFORE: &str = "added-before=";
+/// Before the path of a file that a version up to 0.6.0 has left out.
+const LEFT_OUT: &str = "left-out=";
 /// Before the milliseconds by which the cluster's time was ahead of the backup's date. Absent for 0.
 pub const CLOCK_AHEAD: &str = "clock-ahead-ms=";
 /// `restic repair snapshots` adds this tag, but not with `--forget`. Nodes add it when they list a rewritten snapshot.
@@ -47,7 +49,9 @@ pub fn read(backup: wire::ListedBackup) -> v1::Backup {
         kind: kinds.into_iter().find(|kind| has(kind_tag(*kind))).unwrap_or_default().into(),
         taken_unix_ms: i64::try_from(backup.at_unix_ms).unwrap_or(i64::MAX),
         bytes: backup.bytes,
-        added_bytes: backup.added_bytes,
+        added_bytes: values(ADDED_BEFORE)
+            .filter_map(|bytes| bytes.parse().ok())
+            .fold(backup.added_bytes, u64::saturating_add),
         smeared: has(SMEARED),
         repaired: has(REPAIRED),
         cluster_id: values(CLUSTER).next().unwrap_or_default().to_owned(),

@@ -130,6 +130,7 @@ impl Agent {
         // report to the leader still has the full `end`.
         let stored_end = match end {
             End::Exited(exit) => End::Exited(exit.plain()),
+            End::VolumeMissing { ref reason } => End::StartFailed { reason: reason.clone() },
             _ => end.without_memory(),
         };
         let record = self.write(Record::Closed { container, epoch, end: stored_end });
@@ -185,6 +186,7 @@ impl Agent {
         match event {
             Happened::Started => self.mark_running(now, key),
             Happened::NotResumed { reason } => self.stop(now, key, End::NotResumed { reason }, Span::ZERO),
+            Happened::VolumeMissing { reason } => self.stop(now, key, End::VolumeMissing { reason }, Span::ZERO),
             Happened::StartFailed { reason } if planted!("late-failure-goes-back") => {
                 self.stop(now, key, End::NotResumed { reason }, Span::ZERO);
             }
@@ -230,6 +232,7 @@ impl Agent {
             | Happened::EndedWithGuard
             | Happened::StartFailed { .. }
             | Happened::NotResumed { .. }
+            | Happened::VolumeMissing { .. }
             | Happened::ClaimRefused { .. } => self.stop(now, key, End::Stopped, Span::ZERO),
             Happened::Stopped => self.close(key, End::Stopped),
             _ => {}

@@ -167,6 +167,10 @@ pub enum Happened {
     NotResumed {
         reason: Arc<str>,
     },
+    /// It was not started, because its volume must exist and does not.
+    VolumeMissing {
+        reason: Arc<str>,
+    },
 }
 
 /// One epoch of a container, as cgroups and the mount table show it.

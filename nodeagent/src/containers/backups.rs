@@ -115,6 +115,8 @@ struct Debts<'a> {
     beside: &'a Beside,
     pause: Option<Pause>,
     is_after_due: bool,
+    /// Why the program after the backup has failed.
+    after_fault: Option<String>,
 }
 
 impl Containers {
@@ -200,7 +202,8 @@ impl Containers {
                 continue;
             };
             let beside = Beside { key, hooks, pause_max: Duration::ZERO };
-            let debts = Debts { containers: self, beside: &beside, pause: None, is_after_due: false };
+            let debts =
+                Debts { containers: self, beside: &beside, pause: None, is_after_due: false, after_fault: None };
             let is_thawed = debts.pause_plan().is_some_and(|plan| pause::thaw(&plan.group, &plan.bundle).is_ok());
             // A guard without cgroups never names one, so this is not tried for ever.
             if !is_thawed && self.backups.failed_thaws.fetch_add(1, Ordering::Relaxed) < THAWS_MAX {
@@ -246,7 +249,13 @@ impl Containers {
         plan.relay = folder.map(|_| self.run_dir().join(format!("r{name}")));
         let relay = folder.zip(plan.relay.as_ref()).map(|(folder, socket)| Relay::start(folder, socket)).transpose();
         let (socket, note) = (self.run_dir().join(format!("b{name}")), self.run_dir().join(DEBTS).join(name));
-        let mut debts = beside.map(|beside| Debts { containers: self, beside, pause: None, is_after_due: false });
+        let mut debts = beside.map(|beside| Debts {
+            containers: self,
+            beside,
+            pause: None,
+            is_after_due: false,
+            after_fault: None,
+        });
         let connected = relay.step("start its relay").map_err(WorkError::from);
         let connected = connected.and_then(|relay| Ok((self.start_program(&socket, beside.map(|it| it.key))?, relay)));
         let _ = (fs::remove_file(&socket), fs::remove_file(socket.with_extension("log")));
@@ -258,6 +267,9 @@ impl Containers {
             debts.thaw();
             debts.after();
         });
+        // The backup is whole, but a database may still be locked.
+        let after_fault = debts.as_mut().and_then(|debts| debts.after_fault.take());
+        let outcome = outcome.map(|outcome| Outcome { note: after_fault.unwrap_or(outcome.note), ..outcome });
         let _ = fs::remove_file(note);
         control.has_ended.store(true, Ordering::Relaxed);
         if let (Operation::RestoreFiles(files), Some((tools, _))) = (&plan.operation, &plan.repository) {
@@ -407,6 +419,7 @@ impl Debts<'_> {
                 error = loggable(&failure.text),
                 "the program after a backup has failed"
             );
+            self.after_fault = Some(failure.text);
         }
     }
 

@@ -8,16 +8,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster::agent::{Loan, WantedSpec};
-use cluster::{Epoch, Incarnation, Privileges, Receiver};
+use cluster::{Epoch, Incarnation, Receiver};
 
 use super::Containers;
 use super::backups::{Beside, Control};
 use crate::host::error::Step as _;
 use crate::migration::pipes::{self, Pipe, Socket};
+use crate::storage::OWN;
 use crate::storage::backup::link::{Cause, Failure};
 use crate::storage::backup::transfer::{ReceivePlan, SendPlan};
 use crate::storage::backup::{BackupPlan, Operation, Outcome, Source};
-use crate::storage::{OWN, VolumeSpec};
 use crate::work::WorkError;
 
 /// Time for the receiver to name its failure, after the sender has failed too.
@@ -87,12 +87,7 @@ impl Containers {
             return self.back_up(plan_of(Operation::Receive(plan)), None, &Arc::default()).map(drop);
         };
         let _volume = loan.map(|loan| self.storages.borrow(&loan, true)).transpose()?;
-        let wanted = VolumeSpec {
-            bytes: spec.spec.disk_bytes,
-            is_system: spec.spec.privileges == Privileges::System,
-            is_unmounted: self.chosen()?.name() == self.programs.name(),
-            restore: None,
-        };
+        let wanted = self.volume_spec(&spec)?;
         let (layers, claim) = (self.inventory.layers(&spec)?, self.claim((spec.container, epoch), Incarnation(0)));
         let (folder, image, area) = self.storages.driver(&spec.storage).take_for_move(&claim, &wanted, run)?;
         let room = self.storages.driver(&spec.storage).room(spec.container.into());

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use cluster::agent::AreaOperation;
+use cluster::agent::{AreaOperation, WantedSpec};
 use cluster::{ContainerSpec, DiskMode, OnQuorumLoss, Privileges, Repository};
 use guard::containment::Writes;
 
@@ -131,6 +131,16 @@ impl Containers {
         self.begin_note(&order).map(|()| order)
     }
 
+    pub fn volume_spec(&self, spec: &WantedSpec) -> Result<VolumeSpec, WorkError> {
+        Ok(VolumeSpec {
+            bytes: spec.spec.disk_bytes,
+            access: spec.volume_access,
+            is_system: spec.spec.privileges == Privileges::System,
+            is_unmounted: self.chosen()?.name() == self.programs.name(),
+            restore: None,
+        })
+    }
+
     fn take_steps(&self, order: &StartOrder, memory: Option<Memory>, progress: &Progress) -> Result<(), WorkError> {
         let (runtime, spec) = (self.chosen()?, &order.spec);
         let job = spec.job.as_ref().filter(|_| !spec.is_rescue());
@@ -143,14 +153,8 @@ impl Containers {
         self.await_cleared(order.key.0)?;
         progress.waits_for(progress::SERVER);
         let (storage, claim) = (self.storages.driver(&spec.storage), self.claim(order.key, order.incarnation));
-        let wanted = VolumeSpec {
-            bytes: spec.spec.disk_bytes,
-            is_system: spec.spec.privileges == Privileges::System,
-            is_unmounted: runtime.name() == self.programs.name(),
-            restore: repository(order)
-                .map(|_| self.tools().map(|tools| (tools, self.templates_of(spec))))
-                .transpose()?,
-        };
+        let restore = repository(order).map(|_| self.tools().map(|tools| (tools, self.templates_of(spec))));
+        let wanted = VolumeSpec { restore: restore.transpose()?, ..self.volume_spec(spec)? };
         if let Some(job) = job {
             return self.start_job(order, storage.take_for_job(&claim, &wanted, job)?);
         }

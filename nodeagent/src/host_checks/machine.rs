@@ -16,8 +16,8 @@ use crate::containers::Containers;
 use crate::host::mountinfo::{self, Mount};
 use crate::host::{command, programs};
 
-/// Interval of looks. Memory and processors are rarely added to a running machine.
-const EVERY: Duration = Duration::from_secs(60);
+/// Interval of looks. Only the free space of the disk changes often.
+const EVERY: Duration = Duration::from_secs(30);
 /// Interval while the runtimes are still being tried.
 const AT_FIRST: Duration = Duration::from_millis(500);
 /// Time for a runtime to print its version.
@@ -25,9 +25,14 @@ const VERSION_WITHIN: Duration = Duration::from_secs(10);
 
 /// Looks again and again until the agent ends.
 pub async fn monitor(findings: Findings, own: PathBuf, containers: Arc<Containers>) {
+    let mut was_low = false;
     while !findings.inputs.is_closed() {
         let (own, has_chosen, runtime) = (own.clone(), containers.has_chosen(), containers.runtime_name());
-        let look = move || Machine { runtime: runtime.and_then(version).unwrap_or_default().into(), ..machine(&own) };
+        let look = move || Machine {
+            runtime: runtime.and_then(version).unwrap_or_default().into(),
+            is_disk_low: proto::own_disk::is_low(&own, was_low),
+            ..machine(&own)
+        };
         // Its own thread, because nothing waits for it when the agent ends.
         let (done, looked) = oneshot::channel();
         let spawned = std::thread::Builder::new().name("machine".to_owned()).spawn(move || done.send(look()).is_ok());
@@ -35,6 +40,7 @@ pub async fn monitor(findings: Findings, own: PathBuf, containers: Arc<Container
             return tracing::warn!(%error, "cannot start a thread to check this machine");
         }
         let Ok(machine) = looked.await else { return };
+        was_low = machine.is_disk_low;
         findings.note(|report| report.machine = Arc::new(steady(&report.machine, machine)));
         tokio::time::sleep(if has_chosen { EVERY } else { AT_FIRST }).await;
     }
@@ -58,6 +64,7 @@ fn machine(own: &Path) -> Machine {
             memory_bytes: crate::config::machine_memory().unwrap_or(0),
         },
         disk_bytes: statvfs(own).map_or(0, |room| room.f_blocks.saturating_mul(room.f_frsize)),
+        is_disk_low: false,
         kernel: format!("{release} {architecture}").into(),
         cgroups: cgroups(&mountinfo::own()),
         os: os(&fs::read_to_string("/etc/os-release").unwrap_or_else(|_| text("/usr/lib/os-release"))).into(),

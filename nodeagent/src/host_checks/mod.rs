@@ -90,9 +90,7 @@ impl HostChecks {
             (network::faults(networks, &mut frames), network::forwards::found(networks, &firewall), addresses)
         };
         threads.spawn(networks::monitor(watched.clone(), findings.clone(), look, NETWORKS_PACE, networks::LOST_AFTER));
-        let seen = inventory.clone();
-        let look: templates::CheckFn =
-            Arc::new(move |storage, wanted| templates::look(&drivers, storage, wanted, &seen));
+        let look: templates::CheckFn = Arc::new(move |storage, wanted| templates::look(&drivers, storage, wanted));
         threads.spawn(templates::monitor(watched, findings.clone(), inventory, look, TEMPLATES_PACE));
         HostChecks { watch, findings }
     }

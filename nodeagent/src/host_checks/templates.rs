@@ -31,12 +31,7 @@ pub struct Seen {
 
 /// Looks for templates on `storage`. Reads their manifests, not their files. A storage that is not mounted gives no
 /// result: its templates would count as missing until the next look, long after its return.
-pub fn look(
-    storages: &Storages,
-    storage: &Storage,
-    templates: &[WatchedTemplate],
-    inventory: &TemplateInventory,
-) -> Option<Seen> {
+pub fn look(storages: &Storages, storage: &Storage, templates: &[WatchedTemplate]) -> Option<Seen> {
     let (folder, driver) = (template_folder(storage), storages.driver(storage));
     let was_mounted = driver.is_mounted();
     let mut seen = Seen::default();
@@ -48,9 +43,6 @@ pub fn look(
             claim: String::new(),
         };
         match copies::look(&place).presence() {
-            TemplatePresence::Present if inventory.is_damaged(folder, &template.digest) => {
-                seen.damaged.push(template.name.clone());
-            }
             TemplatePresence::Present => seen.present.push(template.name.clone()),
             TemplatePresence::Damaged => seen.damaged.push(template.name.clone()),
             TemplatePresence::Absent => {}
@@ -197,9 +189,9 @@ mod tests {
         WatchedTemplate { name: name(called), digest: "".into(), path, registered: Revision(registered) }
     }
 
-    fn look(storage: &Storage, templates: &[WatchedTemplate], inventory: &TemplateInventory) -> Option<Seen> {
+    fn look(storage: &Storage, templates: &[WatchedTemplate]) -> Option<Seen> {
         let storages = Storages::new(ClusterId(1), Generation::numbered(1), NodeId(1), Path::new("/run/none"));
-        super::look(&storages, storage, templates, inventory)
+        super::look(&storages, storage, templates)
     }
 
     #[test]
@@ -207,7 +199,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("temporary folder");
         let mark = uuid::Uuid::new_v4().to_string();
         let shared = Storage { mark: mark.as_str().into(), ..Storage::clone(&storage("shared", folder.path(), 1)) };
-        let look = || look(&shared, &[template("a", 2)], &TemplateInventory::default());
+        let look = || look(&shared, &[template("a", 2)]);
         assert_eq!(look(), None);
         fs::create_dir(folder.path().join(".quorate")).expect("a folder");
         fs::write(folder.path().join(".quorate/mark"), mark).expect("a file");
@@ -224,15 +216,12 @@ mod tests {
     }
 
     impl Fixture {
-        fn new(
-            look: impl Fn(&Storage, &[WatchedTemplate], &TemplateInventory) -> Option<Seen> + Send + Sync + 'static,
-        ) -> Fixture {
+        fn new(look: impl Fn(&Storage, &[WatchedTemplate]) -> Option<Seen> + Send + Sync + 'static) -> Fixture {
             let folder = tempfile::tempdir().expect("temporary folder");
             let (inputs, heard) = mpsc::unbounded_channel();
             let (watch, watched) = watch::channel(Arc::default());
             let (findings, inventory) = (Findings { report: Arc::default(), inputs }, TemplateInventory::default());
-            let seen = inventory.clone();
-            let look: CheckFn = Arc::new(move |storage, templates| look(storage, templates, &seen));
+            let look: CheckFn = Arc::new(look);
             tokio::spawn(monitor(watched, findings, inventory.clone(), look, FAST));
             Fixture { folder, watch, inventory, heard, last: Arc::default() }
         }
@@ -288,11 +277,11 @@ mod tests {
     async fn a_storage_that_hangs_says_nothing_until_it_answers() {
         let (go, wait) = std::sync::mpsc::channel::<()>();
         let wait = std::sync::Mutex::new(wait);
-        let mut fixture = Fixture::new(move |storage, templates, inventory| {
+        let mut fixture = Fixture::new(move |storage, templates| {
             if storage.name.as_str() == "slow" && templates.len() > 1 {
                 let _ = wait.lock().expect("one look at a time").recv();
             }
-            look(storage, templates, inventory)
+            look(storage, templates)
         });
         fixture.lay("slow", "a");
         fixture.tell(&[("slow", 1)], &[("a", 2)]);
@@ -341,10 +330,17 @@ mod tests {
         };
         assert_eq!(fixture.inventory.elsewhere(&one, &template), Some(two.clone()));
         assert_eq!(fixture.inventory.elsewhere(&two, &template), Some(one.clone()));
-        fixture.inventory.was_read(&two, &template.digest, false);
+        let mark = two.join(&path).with_file_name("damaged");
+        fs::write(&mark, "").expect("as a verification does");
+        fixture.inventory.changed();
         fixture.until("two", Some((3, &[]))).await;
         assert_eq!(fixture.inventory.elsewhere(&one, &template), None, "it is damaged there");
-        fixture.inventory.was_read(&two, &template.digest, true);
+        let layer = fixture.inventory.layer(&storage("two", &two, 2), &template);
+        assert_eq!(layer.expect("the sound copy"), one.join(&path));
+        fs::write(one.join(&path).with_file_name("damaged"), "").expect("written");
+        fixture.inventory.layer(&storage("two", &two, 2), &template).expect_err("both are damaged");
+        fs::remove_file(mark).expect("removed");
+        fixture.inventory.changed();
         fixture.until("two", Some((3, &["os"]))).await;
         let by_hand = cluster::Template { digest: "".into(), ..template };
         assert_eq!(fixture.inventory.elsewhere(&one, &by_hand), None, "nothing says that another is the same");

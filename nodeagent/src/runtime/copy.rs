@@ -87,8 +87,7 @@ pub fn run(plan: &CopyPlan) -> Result<()> {
     if !plan.is_inward {
         let out = BufWriter::with_capacity(PIECE_BYTES, File::from(io::stdout().as_fd().try_clone_to_owned()?));
         let left_out = template::copy::send(&plan.path, &HIDDEN.map(Path::new), out)?;
-        left_out.notes(plan.keeps_owners).for_each(|note| guard::say!("{note}"));
-        return Ok(());
+        return Ok(left_out.ensure_none(plan.keeps_owners)?);
     }
     let nearest = plan.path.ancestors().find_map(|path| rustix::fs::statfs(path).ok());
     let is_in_memory = nearest.is_some_and(|found| found.f_type as u32 == libc::TMPFS_MAGIC as u32);

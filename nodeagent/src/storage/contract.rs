@@ -175,7 +175,7 @@ fn for_every_kind(test: fn(&Node)) {
 }
 
 /// Unmounts `target`. A child of another test holds copies of this process's open files from its fork to its exec.
-pub(super) fn unmount_when_idle(target: &Path) {
+pub fn unmount_when_idle(target: &Path) {
     let began = std::time::Instant::now();
     while let Err(error) = unmount(target, UnmountFlags::empty()) {
         assert!(error == rustix::io::Errno::BUSY && began.elapsed().as_secs() < 10, "unmount: {error}");

@@ -64,6 +64,9 @@ pub trait StorageDriver: Send + Sync {
     /// Returns the files of a container for a backup, without claiming them, and the folder with its snapshots.
     fn source(&self, container: ContainerId) -> Result<(backup::Source, PathBuf)>;
 
+    /// Errs with [`StorageError::VolumeMissing`] if the volume must exist and does not. A device must be mounted.
+    fn check_volume(&self, container: ContainerId, spec: &VolumeSpec) -> Result<()>;
+
     /// Returns the image of a shared disk for a backup or a restore, without claiming it.
     fn disk_source(&self, disk: DiskId) -> Result<backup::Source>;
 
@@ -125,6 +128,7 @@ pub trait StorageDriver: Send + Sync {
 pub struct VolumeSpec {
     /// 0 is the usual size of the storage.
     pub bytes: u64,
+    pub access: cluster::VolumeAccess,
     /// Its files must be shown as those of a system's own users.
     pub is_system: bool,
     /// Its runtime mounts nothing, and works in the volume's folder.

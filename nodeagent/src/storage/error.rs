@@ -48,6 +48,8 @@ pub enum StorageError {
     OtherCluster { volume: PathBuf, cluster: ClusterId },
     #[error("{} belongs to this cluster, so it cannot be adopted", .0.display())]
     OwnCluster(PathBuf),
+    #[error("template {0} is damaged; `quoratectl template sync {0} --from SOURCE` replaces it")]
+    TemplateDamaged(cluster::Name),
     #[error("the job needs restic")]
     NoRestic,
 
@@ -73,6 +75,12 @@ pub enum StorageError {
     Tool { tool: &'static str, output: String },
     #[error("it is missing; put it back, or restore a snapshot")]
     ImageMissing,
+    #[error("its volume is missing: there is no {0}")]
+    VolumeMissing(String),
+    #[error("its storage takes no writes, so its file system is left as it is; free some space there")]
+    TakesNoWrites(#[source] io::Error),
+    #[error("its file system is damaged; `quoratectl container rescue NAME --repair` repairs a container's: {0}")]
+    Damaged(String),
     #[error("it contains no ext4 file system")]
     NoFileSystem,
     #[error("it was not unmounted cleanly; mount it once in mode one-writer")]
@@ -134,10 +142,6 @@ pub enum StorageError {
     NotHeldHere,
     #[error("its volume is no longer assigned to this node")]
     NotAssigned,
-    #[error(
-        "the superblock of its volume is damaged; restore a backup into a new container, or repair it with `e2fsck -b 32768`"
-    )]
-    SuperblockDamaged,
     #[error("{} is missing or damaged", .0.display())]
     CopyMissing(PathBuf),
     #[error(

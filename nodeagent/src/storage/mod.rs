@@ -19,7 +19,7 @@ pub mod room;
 pub mod templates;
 pub mod backup;
 #[cfg(test)]
-mod contract;
+pub(crate) mod contract;
 
 pub use self::devices::mirror::disk_mark::forget as forget_disk;
 pub use devices::mirror::{Host as MirrorHost, OwnAddress as MirrorAddress};

@@ -20,7 +20,7 @@ use crate::containers::backups::{Beside, Control};
 use crate::containers::files::{self, Arrival};
 use crate::storage::backup::link::{Cause, Failure};
 use crate::storage::backup::{
-    Backing, BackupPlan, BrowsePlan, DiskPlan, Excludes, FilesPlan, Filter, Listed, Operation, Outcome, Previous,
+    Backing, BackupPlan, BrowsePlan, DiskPlan, Excludes, FilesPlan, Filter, Listed, Live, Operation, Outcome, Previous,
     SavePlan, SharedDisk, SnapshotPlan, Source, TidyPlan,
 };
 use crate::storage::room::Room;
@@ -192,7 +192,7 @@ fn done(outcome: Outcome, disks: Vec<u64>) -> Report {
         added_bytes: it.added_bytes,
         pause_ns: it.pause_ms * 1_000_000,
         is_smeared: it.is_smeared,
-        left_out: it.left_out,
+        left_out: String::new(),
     });
     Report::Backup(wire::BackupTaskDone {
         made,
@@ -275,11 +275,21 @@ fn send(containers: &Arc<Containers>, order: wire::SendFiles, control: &Arc<Cont
     // The programs before and after are for copies that are used as they are.
     let beside = order.runs.then(|| Beside { hooks: Default::default(), ..beside(&spec, order.epoch, 0) });
     let live = beside.as_ref().map(|it| containers.live_source(it.key, None)).transpose()?;
-    let (area, _) = containers.storages().driver(&spec.storage).source(spec.container)?;
+    let area = volume_of(containers, &spec, live)?;
     if order.epoch != 0 && !area.folder.exists() {
         return Err(Failure { cause: Cause::Other, text: format!("{} is missing", area.folder.display()) });
     }
-    containers.send_files((Source { live, ..area }, false), receiver, beside.as_ref(), control)
+    containers.send_files((area, false), receiver, beside.as_ref(), control)
+}
+
+/// Returns the files of a container. A missing volume is an error, or its emptiness would be copied.
+fn volume_of(containers: &Containers, spec: &WantedSpec, live: Option<Live>) -> Result<Source, Failure> {
+    let driver = containers.storages().driver(&spec.storage);
+    // A running container still has its image after that was deleted.
+    if live.is_none() {
+        driver.check_volume(spec.container, &containers.volume_spec(spec)?)?;
+    }
+    Ok(Source { live, ..driver.source(spec.container)?.0 })
 }
 
 /// May block with a storage.
@@ -402,8 +412,7 @@ fn save(containers: &Containers, order: wire::SaveFiles) -> Result<(SavePlan, Op
     let live = |disk| beside.as_ref().map(|it| containers.live_source(it.key, disk)).transpose();
     let (mut area, mut templates, mut disks) = (None, Vec::new(), Vec::new());
     if let Some(spec) = spec.as_ref().filter(|_| !order.is_disks_only) {
-        area =
-            Some(Source { live: live(None)?, ..containers.storages().driver(&spec.storage).source(spec.container)?.0 });
+        area = Some(volume_of(containers, spec, live(None)?)?);
         templates = containers.templates_of(spec);
     }
     for wire::SavedDisk { id, name, storage } in order.disks {
@@ -413,7 +422,7 @@ fn save(containers: &Containers, order: wire::SaveFiles) -> Result<(SavePlan, Op
         };
         disks.push((name, Source { live: live(Some(DiskId(id)))?, ..source }));
     }
-    let wire::SaveFiles { runs, host, series, tags, definition, before, at_unix_ms, may_leave_out, .. } = order;
+    let wire::SaveFiles { runs, host, series, tags, definition, before, at_unix_ms, .. } = order;
     // The backup of a disk alone has no definition that would tell a restore of excluded paths.
     let spec = spec.filter(|_| area.is_some());
     let excludes = spec.map_or_else(Excludes::default, |WantedSpec { spec, .. }| Excludes {
@@ -437,7 +446,6 @@ fn save(containers: &Containers, order: wire::SaveFiles) -> Result<(SavePlan, Op
             before,
             at_unix_ms,
             excludes,
-            may_leave_out,
         },
         beside,
     ))

@@ -13,13 +13,13 @@ mod lookups;
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 
 use cluster::{ClusterId, NodeId, Storage};
 use proto::wire::task_report::Report;
-use proto::wire::{self, TemplatePresence as Is, TemplateTreatment, agent_task, from_agent};
+use proto::wire::{self, TemplateTreatment, agent_task, from_agent};
 use template::{Http, ImportError, ImportRequest, Imported, Layer, Limits, Phase, Policy, Progress, Treatment};
 use tokio::sync::mpsc as async_mpsc;
 
@@ -331,10 +331,7 @@ impl Session {
             }
             Some(agent_task::What::VerifyTemplates(asked)) => found_in(asked, |place| {
                 let found = copies::verify(place, &mut |progress| self.goes_on(id, progress))?;
-                if let Is::Present | Is::Damaged = found.presence() {
-                    let is_whole = found.presence() == Is::Present;
-                    inventory.was_read(Path::new(&place.storage_path), &place.digest, is_whole);
-                }
+                inventory.changed();
                 Ok(found)
             }),
             Some(agent_task::What::DiscardTemplates(asked)) => {
@@ -486,6 +483,8 @@ fn imported_there(imported: Imported) -> wire::TemplateImported {
 #[cfg(test)]
 mod tests {
     use std::fs;
+
+    use proto::wire::TemplatePresence as Is;
 
     use super::*;
 

@@ -19,6 +19,10 @@ pub enum ImportError {
     Unusable { found: PathBuf, why: &'static str },
     #[error("{path} is {what}, which cannot be imported; {}", conversion(what))]
     Format { path: PathBuf, what: &'static str },
+    #[error(
+        "this is an export of a container, which has only its changes to a template; use `quoratectl container import`"
+    )]
+    Export,
     #[error("entry {path:?}")]
     Entry { path: String, source: EntryError },
     #[error("{}", damaged(after))]
@@ -98,7 +102,7 @@ impl ImportError {
     pub fn reason(&self) -> &'static str {
         match self {
             ImportError::Io { .. } | ImportError::SourceUnseen { .. } => "storage-failed",
-            ImportError::Source { .. } | ImportError::Unusable { .. } => "bad-source",
+            ImportError::Source { .. } | ImportError::Unusable { .. } | ImportError::Export => "bad-source",
             ImportError::Format { .. } | ImportError::Entry { .. } | ImportError::Damaged { .. } => "bad-archive",
             ImportError::TooMuch { .. }
             | ImportError::TooLarge { .. }

@@ -320,6 +320,9 @@ impl<'m> Import<'_, 'm> {
         let Staged { image, left_out } = staged;
         self.editions_differ.set(left_out.has_xattrs);
         let is_of_incus = image.is_none() && self.unwrap_incus(stage)?;
+        if ["upper", "rootfs", "area.img"].iter().any(|part| stage.rootfs().join(".quorate").join(part).exists()) {
+            return Err(ImportError::Export);
+        }
         self.meter.phase(Phase::Checking, 0)?;
         let described = tree::describe(&mut folder::open_at(&stage.rootfs())?, self.edition, self.meter)?;
         let digest = described.digest();
@@ -331,14 +334,9 @@ impl<'m> Import<'_, 'm> {
             }
         }
         self.expect(digest)?;
-        let data = stage.rootfs().join("data");
-        let has_data = !data.is_symlink() && data.read_dir().is_ok_and(|mut files| files.next().is_some());
         self.meter.phase(Phase::Keeping, 0)?;
         let (kept, was_there) = self.store.keep(stage, &described, &self.request.claim)?;
         let mut notes = notes(image.as_ref(), &left_out, &described.high_ids);
-        if has_data {
-            notes.push("containers do not see its files in /data, because their own /data is mounted there".to_owned());
-        }
         if is_of_incus {
             notes.push("this is an image of Incus or LXD; its metadata and its file templates are left out".to_owned());
         }

@@ -30,6 +30,8 @@ const ORIGINS: &str = "origins";
 /// File in a template's folder that identifies the import that brought it last.
 const CLAIM: &str = "claim";
 /// File that is locked while a template is claimed or discarded, so that the two cannot overlap.
+/// File beside a template that has failed its last verification. Nobody uses that copy, and an import replaces it.
+const DAMAGED: &str = "damaged";
 const LOCK: &str = ".lock";
 const FORMAT: u32 = 1;
 /// Maximum number of differences to list.
@@ -102,6 +104,14 @@ impl Store {
 
     /// Returns the manifest of a template, or `None` if the template is not there.
     pub fn find(&self, digest: &Digest) -> Result<Option<StoredTemplate>, ImportError> {
+        if self.place(digest).join(DAMAGED).exists() {
+            let what = "it has failed its last verification".to_owned();
+            return Err(ImportError::TemplateDamaged { digest: *digest, what });
+        }
+        self.read_manifest(digest)
+    }
+
+    fn read_manifest(&self, digest: &Digest) -> Result<Option<StoredTemplate>, ImportError> {
         let path = self.place(digest).join(MANIFEST);
         let text = match fs::read(&path) {
             Ok(text) => text,
@@ -126,7 +136,21 @@ impl Store {
 
     /// Reads a template again and compares it with its digest. Errs with the differences.
     pub fn verify(&self, digest: &Digest, meter: &Meter<'_>) -> Result<StoredTemplate, ImportError> {
-        let kept = self.find(digest)?.ok_or(ImportError::Absent { digest: *digest })?;
+        let (compared, mark) = (self.compare(digest, meter), self.place(digest).join(DAMAGED));
+        match &compared {
+            Ok(_) if mark.exists() => fs::remove_file(&mark).map_err(ImportError::io("remove", &mark))?,
+            // The mark is empty, so that it fits on a full storage.
+            Err(ImportError::TemplateDamaged { .. } | ImportError::Entry { .. }) if !mark.exists() => {
+                write_file(&mark, &[])?;
+                sync(&self.place(digest))?;
+            }
+            _ => {}
+        }
+        compared
+    }
+
+    fn compare(&self, digest: &Digest, meter: &Meter<'_>) -> Result<StoredTemplate, ImportError> {
+        let kept = self.read_manifest(digest)?.ok_or(ImportError::Absent { digest: *digest })?;
         meter.phase(Phase::Checking, kept.bytes)?;
         let place = self.place(digest);
         let edition = if place.join(XATTRS).exists() { Edition::Current } else { Edition::First };
@@ -155,6 +179,8 @@ impl Store {
         }
         // The rename removes it for everybody in one step. Its files are deleted with the stage.
         fs::rename(&place, stage.path.join("gone")).map_err(ImportError::io("discard", &place))?;
+        // Damaged copies that it has replaced go with it.
+        let _ = fs::rename(place.with_extension(DAMAGED), stage.path.join(DAMAGED));
         sync(&self.folder)?;
         self.forget(digest);
         Ok(Discarded::Gone)
@@ -165,17 +191,33 @@ impl Store {
         fs::read_to_string(self.place(digest).join(CLAIM)).unwrap_or_default()
     }
 
-    /// Marks an existing template as needed by this import.
+    /// Marks an existing template as needed by this import. Returns `None` if there is no sound copy.
     pub fn claim(&self, digest: &Digest, claim: &str) -> Result<Option<StoredTemplate>, ImportError> {
         let stage = self.stage()?;
         let fresh = stage.path.join(CLAIM);
         write_file(&fresh, claim.as_bytes())?;
         let _lock = self.lock()?;
-        let Some(kept) = self.find(digest)? else { return Ok(None) };
+        let kept = match self.find(digest) {
+            Ok(Some(kept)) => kept,
+            Ok(None) | Err(ImportError::TemplateDamaged { .. }) => return Ok(None),
+            Err(error) => return Err(error),
+        };
         let path = self.place(digest).join(CLAIM);
         fs::rename(&fresh, &path).map_err(ImportError::io("claim", &path))?;
         sync(&self.place(digest))?;
         Ok(Some(kept))
+    }
+
+    /// Moves a damaged copy out of the way. It is not deleted, because containers may still run on it.
+    fn set_aside_if_damaged(&self, digest: &Digest) -> Result<(), ImportError> {
+        let _lock = self.lock()?;
+        if !matches!(self.find(digest), Err(ImportError::TemplateDamaged { .. })) {
+            return Ok(());
+        }
+        let (place, aside) = (self.place(digest), self.place(digest).with_extension(DAMAGED));
+        let earlier = fs::create_dir_all(&aside).and_then(|()| fs::read_dir(&aside));
+        let moved = earlier.and_then(|earlier| fs::rename(&place, aside.join(earlier.count().to_string())));
+        moved.map_err(ImportError::io("move aside", &place))
     }
 
     /// Locks claims and removals on this storage until the returned file is dropped.
@@ -289,6 +331,7 @@ impl Store {
         write_file(&whole.join(MANIFEST), &manifest)?;
         // One call for the file system is faster than one for each of a hundred thousand files.
         syncfs(&stage.lock).map_err(|errno| failed(errno.into()))?;
+        self.set_aside_if_damaged(&digest)?;
         match fs::rename(&whole, self.place(&digest)) {
             Ok(()) => sync(&self.folder).map(|()| (kept, false)),
             // Another node has finished first. `rename` never replaces a folder that is not empty.

@@ -256,8 +256,10 @@ impl From<&WantedSpec> for wire::WantedSpec {
             live,
             disks,
             folders,
+            volume_access,
         } = wanted;
         wire::WantedSpec {
+            volume_access: super::fields::Field::write(volume_access),
             disks: disks.iter().map(|disk| (&**disk).into()).collect(),
             folders: folders.iter().map(Into::into).collect(),
             digest: Default::default(),
@@ -281,6 +283,7 @@ impl TryFrom<wire::WantedSpec> for WantedSpec {
     fn try_from(wanted: wire::WantedSpec) -> Result<WantedSpec> {
         let applications: Vec<Template> = each("applications", wanted.applications)?;
         Ok(WantedSpec {
+            volume_access: super::fields::under("volume_access", super::fields::Field::read(wanted.volume_access))?,
             disks: super::disk::wanted(wanted.disks)?,
             folders: each::<_, cluster::Folder, Vec<_>>("folders", wanted.folders)?.into(),
             container: ContainerId(wanted.container),

@@ -3,6 +3,7 @@
 use cluster::{
     AfterStop, Assignment, ChecksHold, Class, Container, Desired, End, Exit, FrozenEpoch, LastPause, NodeFailure,
     NodeHistory, Observed, OnQuorumLoss, Order, Placement, RestartCondition, StartFailure, Status, Unplaced,
+    VolumeAccess, VolumeState,
 };
 
 use super::fields::{empty_is_none, nested, same_fields, unindexed};
@@ -16,6 +17,29 @@ same_variants! {
     RestartCondition = wire::RestartCondition { Always, OnFailure, Never }
     Desired = wire::Desired { Running, Stopped, Deleted }
     AfterStop = wire::AfterStop { Rest, Restart }
+}
+
+/// Converts enums whose first variant is the default, so that messages from before them read as that.
+macro_rules! with_default {
+    ($($name:ident { $($variant:ident),+ })+) => {$(
+        impl super::fields::Field<i32> for $name {
+            fn write(&self) -> i32 {
+                match self { $($name::$variant => wire::$name::$variant.into()),+ }
+            }
+
+            fn read(number: i32) -> Result<$name> {
+                match wire::$name::try_from(number) {
+                    $(Ok(wire::$name::$variant) => Ok($name::$variant),)+
+                    Err(_) => Err(ConvertError::invalid("", format!("{number} is unknown"))),
+                }
+            }
+        }
+    )+};
+}
+
+with_default! {
+    VolumeState { Used, Blank, Missing }
+    VolumeAccess { Create, Seed, Open, Repair }
 }
 
 const SIGHUP: i32 = 1;
@@ -66,6 +90,7 @@ same_oneof! {
         Failed { reason },
         HandedOver { attempt },
         NotResumed { reason },
+        VolumeMissing { reason },
     }
 }
 
@@ -98,6 +123,8 @@ same_fields! {
         deleted_by,
         last_migration,
         checks_hold,
+        volume,
+        former_templates,
         id,
         spec,
         begun_as,

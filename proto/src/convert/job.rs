@@ -24,6 +24,7 @@ same_oneof! {
         Retrieve { target, backup, bytes, is_new, origin, is_copy } in job::Retrieve as "retrieve",
         Adopt { from },
         Rescue,
+        Repair,
         MoveIn { node, upload: name } in wire::Upload as "move_in",
     }
 }

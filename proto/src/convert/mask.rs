@@ -10,6 +10,14 @@ use crate::rest::message;
 /// Maximum number of paths in a mask, well above the number of fields of a manifest.
 const PATHS_MAX: usize = 1_024;
 
+/// The path that names every field, also those of later versions.
+pub const ALL: &str = "*";
+
+/// Returns the paths whose condition holds.
+pub fn of<const N: usize>(paths: [(&str, bool); N]) -> Vec<String> {
+    paths.into_iter().filter(|(_, is_named)| *is_named).map(|(path, _)| path.to_owned()).collect()
+}
+
 /// Returns the mask that names each field of a message, such as `quorate.v1.Disk`, and no field of a later version.
 pub fn known_fields(name: &str) -> Vec<String> {
     fn collect(message: &MessageDescriptor, prefix: &str, paths: &mut Vec<String>) {
@@ -34,13 +42,16 @@ pub fn is_partial(name: &str, mask: &[String]) -> bool {
             Named::Parts(paths) => inner(&field).is_some_and(|inner| covers(&inner, &paths)),
         })
     }
-    !mask.is_empty() && !covers(&message(name), &borrowed(mask))
+    !mask.is_empty() && mask != [ALL] && !covers(&message(name), &borrowed(mask))
 }
 
 /// Refuses the first path that is not a field of the message `name`.
 pub fn check(name: &str, mask: &[String]) -> Result<()> {
     if mask.len() > PATHS_MAX {
         return Err(ConvertError::invalid("update_mask", format!("has more than {PATHS_MAX} paths")));
+    }
+    if mask == [ALL] {
+        return Ok(());
     }
     let root = message(name);
     for (place, path) in mask.iter().enumerate() {
@@ -60,9 +71,10 @@ pub fn check(name: &str, mask: &[String]) -> Result<()> {
 pub fn of_list(mask: &[String], list: &str) -> Vec<String> {
     let field = message("quorate.v1.Manifest").get_field_by_name(list).filter(|_| !mask.is_empty());
     match field.map(|field| named(&field, &borrowed(mask))) {
-        None | Some(Named::Whole) => Vec::new(),
+        None | Some(Named::Whole) => vec![ALL.to_owned()],
         Some(Named::Not) => vec!["name".to_owned()],
-        Some(Named::Parts(paths)) => paths.into_iter().map(str::to_owned).collect(),
+        // A manifest also creates objects.
+        Some(Named::Parts(paths)) => paths.into_iter().chain(["name"]).map(str::to_owned).collect(),
     }
 }
 
@@ -234,13 +246,13 @@ mod tests {
     }
 
     #[test]
-    fn an_endless_mask_is_refused_and_no_mask_makes_a_repetition_a_new_request() {
+    fn an_endless_mask_is_refused_and_another_mask_makes_another_request() {
         use crate::convert::request::Identified as _;
 
         let paths = vec!["priority".to_owned(); PATHS_MAX + 1];
         assert_eq!(check(SPEC, &paths).expect_err("too long").field, "update_mask");
         let fingerprint = |update_mask| v1::ApplyGroupRequest { update_mask, ..Default::default() }.fingerprint();
-        assert_eq!(fingerprint(mask("failover")), fingerprint(Vec::new()));
+        assert_ne!(fingerprint(mask("failover")), fingerprint(mask("failback")));
     }
 
     #[test]
@@ -258,6 +270,7 @@ mod tests {
             assert_eq!((check(name, &known), is_partial(name, &known)), (Ok(()), false));
             assert!(is_partial(name, &known[1..]) && !is_partial(name, &[]));
         }
-        assert_eq!(of_list(&known_fields("quorate.v1.Manifest"), "containers"), known_fields(SPEC));
+        let of_containers = of_list(&known_fields("quorate.v1.Manifest"), "containers");
+        assert_eq!(of_containers, [known_fields(SPEC), mask("name")].concat());
     }
 }

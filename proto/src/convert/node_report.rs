@@ -126,6 +126,7 @@ impl From<&NodeReport> for wire::NodeReport {
 same_fields! {
     Machine = wire::Machine {
         total, disk_bytes, kernel, cgroups, clock_source, hypervisor, checkpoint, checkpoint_fault, os, runtime,
+        is_disk_low,
     }
 }
 

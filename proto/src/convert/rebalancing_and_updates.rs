@@ -67,12 +67,21 @@ pub(super) fn control_update(said: &v1::ControlUpdateRequest) -> Result<Command>
     }))
 }
 
+fn is_failure(outcome: &cluster::Reason) -> bool {
+    use cluster::Reason::*;
+    match outcome {
+        AfterOneMove { cause } | AfterMoves { cause, .. } => is_failure(cause),
+        _ => matches!(outcome, MoveIsStuck { .. } | NotArrived { .. } | UnreadyAfterMove { .. } | PassLimit | Aborted),
+    }
+}
+
 pub fn rebalancing(state: &State) -> v1::GetRebalanceReply {
     let Rebalancing { pass, last_move, outcome } = state.rebalancing();
     let moves = pass.map_or(0, |pass| pass.moves);
     let last = last_move.filter(|_| moves > 0);
     v1::GetRebalanceReply {
         is_under_way: pass.is_some(),
+        has_failed: pass.is_none() && is_failure(&outcome.cause()),
         moves,
         container: last.map_or_else(String::new, |last| state.container_name(last.container)),
         to: last.map_or_else(String::new, |last| state.node_name(last.to)),

@@ -30,6 +30,7 @@ same_oneof! {
         NoteCall { container, text } in repair_command::NoteCall,
         HoldChecks { container, span: span_ns, reason } in repair_command::HoldChecks,
         ResumeChecks { container },
+        StartAfresh { container },
         TakeCopies { storage, node } in repair_command::TakeCopies,
     }
 }

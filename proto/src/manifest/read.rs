@@ -64,13 +64,29 @@ pub fn read(message: &MessageDescriptor, node: &Node, path: &str, faults: &mut V
 
 /// Returns the value behind a short key.
 fn with_unit(field: &FieldDescriptor, node: &Node, path: &str, faults: &mut Vec<Fault>) -> Value {
-    let (parse, expected): (fn(&str) -> _, _) = match field {
-        field if is_bytes(field) => (units::bytes, "a size such as 512MiB"),
-        field if is_millis(field) => (units::millis, "a time such as 30s"),
+    let (parse, expected) = parser_of(field);
+    let What::Scalar { text, .. } = &node.what else { return fault(node, path, expected, faults) };
+    parse(text).map_or_else(
+        |problem| {
+            faults.push(Fault::at(node, path, format!("must be {expected}: {} {problem}", said(node))));
+            Value::Null
+        },
+        Value::from,
+    )
+}
+
+type Parser = fn(&str) -> Result<u64, String>;
+
+/// Returns how a value with a unit is read for `field`, and an example.
+fn parser_of(field: &FieldDescriptor) -> (Parser, &'static str) {
+    match field.name() {
+        "sync_rate_bytes" => (units::rate, "a rate such as 50MiB/s"),
+        "keep_within_ms" | "verify_every_ms" | "alarm_after_ms" => (units::long_millis, "a time such as 7d"),
+        "every_ms" if field.parent_message().name() == "BackupSchedule" => (units::long_millis, "a time such as 1d"),
+        _ if is_bytes(field) => (units::bytes, "a size such as 512MiB"),
+        _ if is_millis(field) => (units::millis, "a time such as 30s"),
         _ => (units::cpu_millis, "a number of cores such as 1.5 or 500m"),
-    };
-    let read = if let What::Scalar { text, .. } = &node.what { parse(text).ok() } else { None };
-    read.map_or_else(|| fault(node, path, expected, faults), Value::from)
+    }
 }
 
 /// Returns the value of a field: a single value, a list or a map.
@@ -150,9 +166,7 @@ fn amount(field: &FieldDescriptor, text: &str) -> Option<u64> {
     let bare = whole_number(text);
     let most = if matches!(field.kind(), Kind::Uint32) { u64::from(u32::MAX) } else { u64::MAX };
     let with_unit = || match text {
-        text if is_bytes(field) => units::bytes(text).ok(),
-        // A number without a unit is in milliseconds, as the name of the field says, not in seconds.
-        text if is_millis(field) && text.ends_with(|last: char| last.is_ascii_alphabetic()) => units::millis(text).ok(),
+        text if is_bytes(field) || is_millis(field) => parser_of(field).0(text).ok(),
         // `500m` of a core.
         text if field.name().ends_with("_millis") => text.strip_suffix('m').and_then(whole_number),
         _ => None,

@@ -331,6 +331,7 @@ pub struct WantedSpec {
     pub disks: Arc<[Arc<WantedDisk>]>,
     /// One for each folder of the spec, in the same order.
     pub folders: Arc<[Folder]>,
+    pub volume_access: crate::VolumeAccess,
 }
 
 /// A container without applications, probes, networks or a job keeps the digest it always had.
@@ -348,6 +349,7 @@ impl StableHash for WantedSpec {
             live,
             disks,
             folders,
+            volume_access,
         } = self;
         (container, spec, template, storage).feed(stream);
         if !applications.is_empty() {
@@ -365,6 +367,7 @@ impl StableHash for WantedSpec {
         added(140, live, stream);
         added(200, disks, stream);
         added(251, folders, stream);
+        added(252, volume_access, stream);
     }
 }
 

@@ -48,6 +48,7 @@ impl Step<'_> {
             return Err(invalid("storage", problem));
         }
         let mut container = changed(&there, spec, annotations, &self.state.settings().budgets)?;
+        container.former_templates = self.former_templates(&there, spec);
         let taken = self.reattach(&there, &mut container)?;
         let waits = container.awaits_start();
         // A member that waits for its turn to stop must not be stopped before.

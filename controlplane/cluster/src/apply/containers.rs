@@ -72,6 +72,8 @@ impl Step<'_> {
             deleted_by: None,
             last_migration: None,
             checks_hold: None,
+            volume: Default::default(),
+            former_templates: Arc::default(),
         });
         self.events.push(Event::ContainerCreated { container: id, name: spec.name.clone() });
         Ok(Done::Container(id))
@@ -471,6 +473,7 @@ impl Step<'_> {
             });
         }
         container = self.with_arrival(container, node, &trigger);
+        container.volume = self.volume_at_assignment(&container);
         container.epoch = epoch;
         // Its ports lead nowhere while there is work on its volume, or while that is being cancelled.
         let quiet = container.job.is_some() && !container.spec.ports.is_empty();

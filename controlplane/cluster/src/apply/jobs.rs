@@ -37,7 +37,7 @@ impl Step<'_> {
             Job::Restore { snapshot } => fits(&container, known(&container, snapshot)?)?,
             Job::RemoveSnapshot { name } => self.may_remove(&container, name)?,
             Job::Export { .. } => self.has_archives(&container.spec)?,
-            Job::Rescue => {
+            Job::Rescue | Job::Repair => {
                 if self.state.move_of(id).is_some() {
                     return Err(wrong_state(format!(
                         "{} is moving to another storage; try again afterwards",
@@ -249,7 +249,7 @@ impl Step<'_> {
             End::Refused { reason } if container.spec.backup.is_drill && self.state.has_level(WAYS_BACK) => {
                 self.drill_refused(container, reason)
             }
-            End::Refused { reason } | End::Failed { reason } => {
+            End::Refused { reason } | End::Failed { reason } | End::VolumeMissing { reason } => {
                 container.drop_snapshot_of_job(1);
                 self.job_failed(container, Reason::Reported { text: Arc::clone(reason) })
             }
@@ -298,7 +298,8 @@ impl Step<'_> {
             | Job::Retrieve { .. }
             | Job::Adopt { .. }
             | Job::MoveIn { .. }
-            | Job::Rescue => {}
+            | Job::Rescue
+            | Job::Repair => {}
         }
         let name = container.spec.name.clone();
         self.events.push(Event::JobDone { container: container.id, name, job, bytes });

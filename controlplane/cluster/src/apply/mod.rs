@@ -34,6 +34,7 @@ mod checks_hold;
 mod readiness;
 mod node_history;
 mod jobs;
+mod volumes;
 mod replaced;
 mod backups;
 mod backup_records;

@@ -87,6 +87,11 @@ impl Step<'_> {
             }
             self.keep_template_for_deleted(&template);
         }
+        let named = self.state.containers().filter(|container| container.former_templates.contains(name));
+        for mut container in named.map(|container| crate::Container::clone(container)).collect::<Vec<_>>() {
+            container.former_templates = container.former_templates.iter().filter(|it| *it != name).cloned().collect();
+            self.put(container);
+        }
         self.state.drop_template(name);
         self.events.push(Event::TemplateRemoved { name: name.clone() });
         Ok(Done::Nothing)
@@ -185,6 +190,14 @@ impl Step<'_> {
         if let Some(disk) = self.state.disks().find(|disk| disk.storage() == Some(name)) {
             let by = format!("disk {}", disk.name).into();
             return Err(Rejected::InUse { kind: Kind::Storage, what: name.as_str().into(), by });
+        }
+        if self.state.has_level(crate::level::V0_7)
+            && let Some(template) = crate::query::volumes::templates::last_copy_on(self.state, name)
+        {
+            return Err(super::wrong_state(format!(
+                "storage {name} has the last copy of template {template}; first copy that with `quoratectl template sync \
+                 {template} --storage OTHER`, or remove it"
+            )));
         }
         self.check_lun_removal(name)?;
         self.keep_storage_for_deleted(&storage);

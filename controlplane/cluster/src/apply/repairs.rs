@@ -17,6 +17,7 @@ impl Step<'_> {
             RepairCommand::Undelete { container, name } => self.undelete(*container, name),
             RepairCommand::Discard { storage, node, containers } => self.discard_deleted(storage, *node, containers),
             RepairCommand::TakeCopies { storage, node } => self.take_copies(storage, *node),
+            RepairCommand::StartAfresh { container } => self.start_afresh(*container),
             RepairCommand::Kill { container } => self.kill(*container),
             RepairCommand::CancelJob { container } => match self.container(*container)? {
                 it if it.job.is_none() => Err(wrong_state(format!("the job of {} has ended", it.spec.name))),

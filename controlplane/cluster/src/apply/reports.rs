@@ -81,8 +81,8 @@ impl Step<'_> {
         }
     }
 
-    pub(super) fn observe(&mut self, container: Container, observed: &Observed) {
-        let Some(assignment) = container.assignment() else { return };
+    pub(super) fn observe(&mut self, mut container: Container, observed: &Observed) {
+        let Some(assignment) = container.assignment().cloned() else { return };
         let (id, node, epoch) = (container.id, assignment.node, assignment.epoch);
         let before = self.state.status(id).filter(|status| status.node == node && status.epoch == epoch);
         if *observed == Observed::Running
@@ -102,6 +102,11 @@ impl Step<'_> {
         let (unready, ready_since) = Default::default();
         let status = Status { node, epoch, observed: observed_now, since, started, unready, ready_since };
         self.state.put_status(id, status);
+        let volume = self.volume_after(&container, observed);
+        if volume != container.volume {
+            container.volume = volume;
+            self.put(container.clone());
+        }
         let name = container.spec.name.clone();
         match observed {
             // The container does not run. Its state shows that the job has begun, and its end shows the result.
@@ -237,6 +242,7 @@ impl Step<'_> {
             // Reported about an epoch that was to run the container, not a job.
             End::Done { .. } => self.ended(container, on, Exit::Unknown),
             End::Unhealthy { reason } => self.unhealthy(container, on, reason),
+            End::VolumeMissing { reason } => self.await_volume(container, on, reason),
             End::StartFailed { reason }
             | End::Refused { reason }
             | End::Failed { reason }

@@ -51,7 +51,7 @@ impl Step<'_> {
                 | BeginHandoff { .. }
                 | MoveContainer { .. }
                 | MoveBy { .. }
-                | BeginJob { job: crate::Job::Rescue, .. }
+                | BeginJob { job: crate::Job::Rescue | crate::Job::Repair, .. }
                 | FailOver { .. }
                 | Group(GroupCommand::Move { .. } | GroupCommand::Place { .. })
                 | Rebalance(RebalanceCommand::Begin { .. })

@@ -177,6 +177,7 @@ impl Command {
                 crate::level::SAFE_ACTIONS
             }
             Command::Repair(RepairCommand::TakeCopies { .. }) => crate::level::WAYS_BACK,
+            Command::Repair(RepairCommand::StartAfresh { .. }) => crate::level::V0_7,
             Command::Repair(_) => crate::level::REPAIRS,
             Command::Rebalance(_) => crate::level::REBALANCE,
             Command::Update(_) => crate::level::UPDATES,

@@ -39,6 +39,9 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
         return report;
     }
     let mut kept = (*report).clone();
+    if level < crate::level::V0_7 {
+        Arc::make_mut(&mut kept.machine).is_disk_low = false;
+    }
     if level < crate::level::TUNNELS {
         kept.tunnel = Arc::default();
         for finding in Arc::make_mut(&mut kept.storages).values_mut() {

@@ -7,7 +7,6 @@ use crate::model::container::{End, OnQuorumLoss};
 use crate::model::decision::Trigger;
 use crate::model::fence::Proof;
 use crate::model::ids::{Incarnation, MemberId, Name};
-use crate::model::job::Job;
 use crate::model::names::{Ids, Names, Tell};
 use crate::model::resources::rounded_size;
 
@@ -24,7 +23,9 @@ fn closed(container: &str, node: &str, end: &End) -> String {
     match end {
         End::Stopped => format!("{container} stopped on {node}"),
         End::Exited(exit) => format!("{container} ended on {node}: {exit}"),
-        End::StartFailed { reason } => format!("{container} could not start on {node}: {reason}"),
+        End::StartFailed { reason } | End::VolumeMissing { reason } => {
+            format!("{container} could not start on {node}: {reason}")
+        }
         End::Refused { reason } => format!("{node} refused to run {container}: {reason}"),
         End::Unhealthy { reason } => format!("{container} was stopped on {node} as unhealthy: {reason}"),
         End::Done { .. } => format!("{node} has finished its work on the files of {container}"),
@@ -243,8 +244,8 @@ impl Tell for Event {
             }
             ContainerHealthChanged { name, probes, .. } => write!(f, "{name} has new health checks: {probes}"),
             // A rescue only opens the files, so its end does not say that anything was rescued.
-            JobBegun { name, job, .. } if **job == Job::Rescue => write!(f, "{name}: a rescue session begins"),
-            JobDone { name, job, .. } if **job == Job::Rescue => write!(f, "{name}: the rescue session has ended"),
+            JobBegun { name, job, .. } if job.is_rescue() => write!(f, "{name}: a rescue session begins"),
+            JobDone { name, job, .. } if job.is_rescue() => write!(f, "{name}: the rescue session has ended"),
             JobBegun { name, job, .. } => write!(f, "{name}: started {}", job.told(names)),
             // The size may be that of the files that it has replaced.
             JobDone { name, job, bytes, .. } if *bytes == 0 || job.replaces_files() => {
@@ -283,6 +284,7 @@ impl fmt::Display for Event {
 mod tests {
     use super::*;
     use crate::model::ids::{ContainerId, Epoch, NodeId};
+    use crate::model::job::Job;
 
     #[test]
     fn work_on_files_is_told_in_plain_words() {

@@ -53,6 +53,7 @@ kinds! {
     FAILOVER_HELD_BACK: "failover-held-back", Critical, 10;
     AWAITS_OPERATOR: "fencing-awaits-operator", Critical, 10;
     STORAGE_DOWN: "storage-down", Critical, 10;
+    VOLUME_MISSING: "volume-missing", Critical, 10;
     TEMPLATE_MISSING: "template-missing", Critical, 30;
     MIRROR_UNUSABLE: "mirror-unusable", Critical, 30;
     MIRROR_DAMAGED: "mirror-damaged", Critical, 10;
@@ -68,6 +69,7 @@ kinds! {
     MIGRATION_BROKEN: "migration-broken", Warning, 900;
     VOLUME_NEARLY_FULL: "volume-nearly-full", Warning, 60;
     MEMBER_UNREACHABLE: "member-unreachable", Warning, 300;
+    MEMBER_DISK_FULL: "member-disk-full", Warning, 10;
     NODE_FAULT: "node-fault", Warning, 60;
     NODE_OFF: "node-off", Warning, 900;
     SHUT_DOWN: "cluster-shut-down", Warning, 900;

@@ -91,6 +91,14 @@ pub enum Job {
     },
     /// Run the node's busybox on the container's files, without networks, for as long as somebody uses it.
     Rescue,
+    /// A rescue that begins with a full repair of the volume's file system.
+    Repair,
+}
+
+impl Job {
+    pub fn is_rescue(&self) -> bool {
+        matches!(self, Job::Rescue | Job::Repair)
+    }
 }
 
 impl Container {
@@ -104,7 +112,7 @@ impl Container {
     }
 
     pub fn is_in_rescue(&self) -> bool {
-        self.job.as_deref() == Some(&Job::Rescue)
+        self.job.as_deref().is_some_and(Job::is_rescue)
     }
 
     /// Whether it is a new container whose data does not exist yet.
@@ -142,6 +150,7 @@ impl Tell for Job {
             Job::Adopt { from } => write!(f, "adopting the files of {from} of another cluster"),
             Job::MoveIn { .. } => f.write_str("unpacking the uploaded archive"),
             Job::Rescue => f.write_str("rescuing its files"),
+            Job::Repair => f.write_str("repairing and rescuing its files"),
             Job::Clone { source, snapshot: None } => write!(f, "copying {}", names.container_name(*source)),
             Job::Clone { source, snapshot: Some(_) } => {
                 write!(f, "copying a snapshot of {}", names.container_name(*source))

@@ -38,6 +38,11 @@ pub struct Machine {
     #[added(10)]
     #[level(SAFE_ACTIONS)]
     pub runtime: Arc<str>,
+    /// The file system of `disk_bytes` has little space or few inodes left.
+    #[serde(default)]
+    #[added(11)]
+    #[level(V0_7)]
+    pub is_disk_low: bool,
 }
 
 impl Machine {

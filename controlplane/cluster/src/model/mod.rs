@@ -15,6 +15,7 @@ pub mod container;
 pub mod live;
 pub mod privileges;
 pub mod job;
+pub mod volume;
 pub mod replaced;
 pub mod failures;
 pub mod node_history;

@@ -120,4 +120,6 @@ pub enum RepairCommand {
     ResumeChecks { container: ContainerId },
     /// `node` has the disk of another node now, and takes over the copies on it.
     TakeCopies { storage: Name, node: NodeId },
+    /// Starts it on a new volume, in place of one that is missing.
+    StartAfresh { container: ContainerId },
 }

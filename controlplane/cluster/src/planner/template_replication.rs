@@ -50,7 +50,7 @@ pub fn missing_templates(state: &State) -> Vec<MissingTemplate> {
     needed.into_iter().filter_map(missing).collect()
 }
 
-/// The nodes that have a storage and do not find a template on it.
+/// The nodes that have a storage and find no sound copy of a template on it.
 struct Sights<'a> {
     /// Nodes that find it on another storage.
     holding: Vec<&'a Node>,
@@ -69,10 +69,10 @@ impl<'a> Sights<'a> {
                 continue;
             }
             match report.templates.sight(template, storage) {
-                TemplateSight::Absent if is_elsewhere(state, &report.templates, template) => sights.holding.push(node),
-                TemplateSight::Absent => sights.lacking.push(node),
-                TemplateSight::Present | TemplateSight::Damaged if storage.kind.has_shared_folder() => return None,
-                _ => {}
+                TemplateSight::Present if storage.kind.has_shared_folder() => return None,
+                TemplateSight::Present | TemplateSight::Unknown => {}
+                _ if is_elsewhere(state, &report.templates, template) => sights.holding.push(node),
+                TemplateSight::Absent | TemplateSight::Damaged => sights.lacking.push(node),
             }
         }
         (!sights.lacking.is_empty()).then_some(sights)

@@ -10,6 +10,7 @@ use crate::model::job::Job;
 use crate::model::live::{LiveOrder, LiveStage, Moves};
 use crate::model::network::{Address, Network};
 use crate::model::template::Template;
+use crate::model::volume::VolumeAccess;
 use crate::query::disks::{wanted_disks, watched_devices};
 use crate::query::volumes::{self, Owner};
 use crate::state::{Claim, State};
@@ -91,7 +92,7 @@ impl AreaJob {
                 }
             }
             Job::Adopt { from } => AreaOperation::Adopt { from: *from },
-            Job::Rescue => AreaOperation::Rescue,
+            Job::Rescue | Job::Repair => AreaOperation::Rescue,
             Job::MoveIn { upload, .. } => {
                 AreaOperation::MoveIn { upload: upload.clone(), name: container.spec.name.clone() }
             }
@@ -116,6 +117,18 @@ fn live_order(state: &State, container: &Container, claim: Claim) -> Option<Live
         }
         (LiveStage::Arriving { attempt, .. }, Claim::Owner, _) => Some(LiveOrder::Resume { attempt: *attempt }),
         _ => None,
+    }
+}
+
+fn volume_access(state: &State, container: &Container) -> VolumeAccess {
+    if container.job.as_deref() == Some(&Job::Repair) {
+        VolumeAccess::Repair
+    } else if !state.has_level(crate::level::V0_7) {
+        VolumeAccess::Create
+    } else if container.has_used_volume() {
+        VolumeAccess::Open
+    } else {
+        VolumeAccess::Seed
     }
 }
 
@@ -150,6 +163,7 @@ impl WantedSpec {
             job: AreaJob::of(state, container).map(Arc::new),
             live: live_order(state, container, claim).map(Arc::new),
             disks: wanted_disks(state, container, claim)?,
+            volume_access: volume_access(state, container),
         };
         if container.is_in_rescue() {
             (wanted.interfaces, wanted.folders) = Default::default();

@@ -6,7 +6,7 @@ mod provider;
 pub(super) mod flow;
 
 use cluster::OidcProvider;
-use proto::convert::request::oidc_provider;
+use proto::convert::request::oidc_provider_after;
 use proto::v1::oidc_service_server::OidcService;
 use proto::{Problem, methods, v1};
 use reqwest::Url;
@@ -30,7 +30,9 @@ impl OidcService for OidcApi {
     }
 
     async fn set(&self, call: Request<v1::SetOidcRequest>) -> Result<Response<v1::Change>, Status> {
-        let settings = oidc_provider(call.get_ref()).map_err(|error| status(error.into()))?;
+        let view = self.0.active().map_err(status)?.handle.view();
+        let state = view.state.as_ref().ok_or_else(|| status(crate::rpc::error::no_state()))?;
+        let settings = oidc_provider_after(call.get_ref().clone(), state).map_err(|error| status(error.into()))?;
         // Anybody may call a cluster that accepts plain calls. `apply` refuses there, and no provider is called.
         if crate::acting::actor().is_some() {
             try_out(&settings).await.map_err(status)?;

@@ -2,9 +2,6 @@
 //! HTTP/1.1 and HTTP/2, encrypted or not. REST calls become gRPC calls and pass the same limits.
 #![expect(clippy::disallowed_types, reason = "the router answers health checks and oversized calls itself")]
 
-#[warn(clippy::disallowed_types)]
-mod old_clients;
-
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
@@ -280,9 +277,6 @@ impl Service<Request<Body>> for Router {
             return Answering::Plain(Some(refused));
         }
         if is_grpc(&request) {
-            if old_clients::may_have_sent(&request) {
-                return Answering::Rest(Box::pin(old_clients::serve(self.grpc.clone(), request)));
-            }
             let is_ours = is_of_tonic(&request);
             return Answering::Grpc { call: self.grpc.call(request), is_ours };
         }

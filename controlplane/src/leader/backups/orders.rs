@@ -162,7 +162,6 @@ fn save(
         series: id_of(subject),
         // The clocks of nodes differ, and must not decide which backup is the newest.
         at_unix_ms: state.date(attempt.begun).0,
-        may_leave_out: state.has_level(BACKUP_RECORDS),
         before: before.map(|good| (&cluster::Backup { at: state.date(good.at), ..good.clone() }).into()),
         ..wire::SaveFiles::default()
     };

@@ -108,8 +108,11 @@ impl<'a> Copier<'a> {
 
     /// Returns the result for `node` if it needs no copy or cannot get one.
     async fn check(&self, node: &Arc<Node>) -> Option<v1::SyncedTemplate> {
-        match self.survey(node).await.and_then(|found| self.is_present(node, &found[self.target])) {
-            Ok(true) if self.order.request.verify => Some(self.result(node, true, self.verify(node).await.err())),
+        let mut is_present = self.survey(node).await.and_then(|found| self.is_present(node, &found[self.target]));
+        if self.order.request.verify && matches!(is_present, Ok(true)) {
+            is_present = self.verify(node).await;
+        }
+        match is_present {
             Ok(true) => Some(self.result(node, true, None)),
             Ok(false) => None,
             Err(problem) => Some(self.result(node, false, Some(problem))),
@@ -200,13 +203,14 @@ impl<'a> Copier<'a> {
         Ok(v1::SyncedTemplate { from: source.from, ..self.result(node, imported.was_there, None) })
     }
 
-    async fn verify(&self, node: &Arc<Node>) -> Result<(), Problem> {
+    /// Returns whether the target has a sound copy.
+    async fn verify(&self, node: &Arc<Node>) -> Result<bool, Problem> {
         let CopyOrder { active, state, .. } = self.order;
         let target = std::slice::from_ref(&self.places[self.target]);
         let task = task::on_copies(active, state, Some(node), What::VerifyTemplates, target).await?;
         let operation = task.operation();
         let found = task.finish(|step| self.report(node, &operation, step)).await?;
-        self.is_present(node, &found[0]).map(drop)
+        self.is_present(node, &found[0])
     }
 
     /// Judges what `node` has found at the target. Errs if the template cannot be copied there.
@@ -218,8 +222,6 @@ impl<'a> Copier<'a> {
         };
         match found.presence() {
             TemplatePresence::Present => Ok(true),
-            TemplatePresence::Damaged => Err(problem("damaged", "is damaged")
-                .hint("stop its containers, delete its directory there, and run `quoratectl template sync`")),
             TemplatePresence::Unreadable => Err(problem("storage-failed", "cannot be read")),
             _ => Ok(false),
         }

@@ -35,6 +35,12 @@ pub struct Method {
     pub timeout_ms: u64,
 }
 
+impl Method {
+    fn fits(&self, node: &Node) -> bool {
+        self.nodes.is_empty() || self.nodes.iter().any(|known| known == node.name.as_str())
+    }
+}
+
 fn timeout_ms() -> u64 {
     20_000
 }
@@ -71,11 +77,14 @@ impl Fences {
         Fences { methods: methods.into(), at_work: Arc::default(), tasks }
     }
 
+    pub fn has_method_for(&self, node: &Node) -> bool {
+        self.methods.iter().any(|method| method.fits(node))
+    }
+
     /// Starts the methods for `node`, unless they are running for this incarnation.
     pub fn begin(&self, node: Arc<Node>, incarnation: Incarnation, handle: Handle) {
         let name = node.name.as_str();
-        let fits = |method: &&Method| method.nodes.is_empty() || method.nodes.iter().any(|known| known == name);
-        let methods: Vec<Method> = self.methods.iter().filter(fits).cloned().collect();
+        let methods: Vec<Method> = self.methods.iter().filter(|method| method.fits(&node)).cloned().collect();
         let Some(boot) = node.health.boot().filter(|_| !methods.is_empty()) else { return };
         if !self.at_work().insert((node.id, incarnation)) {
             return;

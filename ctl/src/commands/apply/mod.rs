@@ -56,6 +56,9 @@ pub struct Apply {
     /// Restart running containers where a change needs it [default: the change takes effect at their next start]
     #[arg(long, alias = "now")]
     restart: bool,
+    /// Allow other templates for containers that have run; they lose every file that they have never changed
+    #[arg(long)]
+    change_template: bool,
     /// Create new containers without starting them; existing ones are not stopped
     #[arg(long)]
     stopped: bool,
@@ -82,7 +85,8 @@ pub async fn apply(session: &Session, asked: Apply) -> Result<()> {
     containers::name_templates(session, &mut objects).await?;
     containers::fetch_templates(session, &mut objects, asked.files.dry_run).await?;
     let desired = if asked.stopped { v1::DesiredState::Stopped } else { v1::DesiredState::Running } as i32;
-    let whole = v1::PlanManifestRequest { restart: asked.restart, desired, ..v1::PlanManifestRequest::default() };
+    let (restart, change_template) = (asked.restart, asked.change_template);
+    let whole = v1::PlanManifestRequest { restart, change_template, desired, ..v1::PlanManifestRequest::default() };
     let v1::PlanManifestReply { mut changes, mut revision } = plan(session, &objects, whole).await?;
     refuse_unsound(&objects, &changes)?;
     let how = How { dry_run: asked.files.dry_run, restart: asked.restart };
@@ -103,7 +107,18 @@ pub async fn apply(session: &Session, asked: Apply) -> Result<()> {
                     async move {
                         match what {
                             What::Network(network) => network::replace(session, network).await,
-                            what => make(session, what, desired, asked.restart).await,
+                            What::Container(spec) => {
+                                let spec = Some(spec);
+                                let request = v1::ApplyContainerRequest {
+                                    spec,
+                                    desired,
+                                    restart,
+                                    change_template,
+                                    ..Default::default()
+                                };
+                                session.client.ask(request).await.map(|reply| reply.revision)
+                            }
+                            what => make(session, what, desired, restart).await,
                         }
                     }
                 },
@@ -226,7 +241,9 @@ async fn forget(session: &Session, what: &What) -> Result<u64, Failure> {
     let (request_id, name) = (String::new(), what.name().to_owned());
     let answer = match what {
         What::Storage(_) => session.client.ask(v1::RemoveStorageRequest { request_id, storage: name }).await,
-        What::Template(_) => session.client.ask(v1::RemoveTemplateRequest { request_id, template: name }).await,
+        What::Template(_) => {
+            session.client.ask(v1::RemoveTemplateRequest { request_id, template: name, force: false }).await
+        }
         What::Network(_) => session.client.ask(v1::RemoveNetworkRequest { request_id, network: name }).await,
         What::Folder(_) => session.client.ask(v1::RemoveFolderRequest { request_id, folder: name }).await,
         What::Group(_) => session.client.ask(v1::RemoveGroupRequest { request_id, group: name }).await,

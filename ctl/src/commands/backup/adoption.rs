@@ -143,7 +143,7 @@ pub async fn adopt(session: &Session, asked: Adopt) -> Result<()> {
         };
         item.result = take_over().await;
     }
-    start(session, &mut items).await;
+    start(session, &mut items, &rebuild).await;
     finish(session, &items, &rebuild)
 }
 

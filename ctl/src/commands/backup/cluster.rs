@@ -92,7 +92,11 @@ async fn restore_all(session: &Session, asked: RestoreCluster) -> Result<()> {
     let saved = found.definition.unwrap_or_default();
     let manifest = saved.manifest.clone().unwrap_or_default();
     let source = Source { target: found.target, backup: found.backup.unwrap_or_default(), saved, manifest };
-    let listed = latest(session, &source.target, asked.at).await?;
+    let mut listed = latest(session, &source.target, asked.at).await?;
+    // In a repository that `restic copy` has filled, every snapshot is a rewritten one. The manifest was chosen by its id.
+    if source.backup.repaired {
+        listed.iter_mut().for_each(|backup| backup.repaired = false);
+    }
     ensure_one_moment(&source.backup, &listed, &asked)?;
     let plan = cluster_plan::plan(&source.saved, &source.backup, &listed);
     let mut items: Vec<Item> = plan.containers.iter().map(|it| item(it, &source, asked.stopped)).collect();
@@ -147,7 +151,7 @@ async fn restore_all(session: &Session, asked: RestoreCluster) -> Result<()> {
     let mut rebuild = rebuild.into_inner();
     // A failure here only lets containers wait for their template, with an alarm.
     let _ = tokio::time::timeout(TEMPLATES_WITHIN, await_templates(session)).await;
-    start(session, &mut items).await;
+    start(session, &mut items, &rebuild).await;
     settings::restore_accounts(session, &mut rebuild, &source.saved).await?;
     if asked.rehearsal {
         rebuild.note("this is a rehearsal: it has no schedules and no notification targets".to_owned());
@@ -319,6 +323,7 @@ async fn bring(
         rebuild.missing.extend((!is_meant).then(|| format!("the files of {name}")));
         return Ok("created empty, and stopped".to_owned());
     };
+    super::ensure_sound(backup, &format!("backup restore {name}"))?;
     let own =
         find(session, &source.target, BackupKind::Container, "", &backup.id).await?.definition.unwrap_or_default();
     let (saved, saved_spec) = opened(Some(&own))?;

@@ -49,7 +49,7 @@ pub async fn list(session: &Session, Ls { name, path, mut which, disk, latest, o
         (false, true) => BackupKind::Unspecified,
         (false, false) => BackupKind::Container,
     };
-    let backup = choose(session, &target, kind, &name, &which).await?.backup.unwrap_or_default();
+    let backup = choose(session, &target, kind, &name, &which, super::Purpose::Look).await?.backup.unwrap_or_default();
     let disk = match backup.kind() {
         BackupKind::Disk => backup.name,
         _ if disk => name,

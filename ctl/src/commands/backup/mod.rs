@@ -13,7 +13,7 @@ mod targets;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use backup_history::{short, unreadable_note};
 use clap::{Args, Subcommand};
 use proto::v1;
@@ -21,6 +21,7 @@ use proto::v1;
 use super::runs;
 use crate::commands::spec::backups::words;
 use crate::errors::CliError;
+use crate::masks;
 use crate::output::{dash, facts, is_brief, memory, table, time, utc, word};
 use crate::session::{Session, Wait};
 use crate::{args, manifest};
@@ -252,20 +253,24 @@ pub async fn run(session: &Session, command: Backup) -> Result<()> {
 async fn set(session: &Session, Set { container, before, after, mut exclude, pause_max, off, on }: Set) -> Result<()> {
     let request = v1::GetContainerRequest { container: container.clone(), ..Default::default() };
     let found = session.client.ask(request).await.with_context(|| format!("read {container}"))?;
-    let mut spec = found.container.and_then(|it| it.spec).unwrap_or_default();
-    let old = spec.backup.unwrap_or_default();
-    let (before, after) = (before.map_or(old.before, words), after.map_or(old.after, words));
-    if exclude.is_empty() {
-        exclude = old.exclude;
-    }
+    let v1::ContainerSpec { name, disks, .. } = found.container.and_then(|it| it.spec).unwrap_or_default();
+    let update_mask = masks::given([
+        ("backup.off", off || on),
+        ("backup.before", before.is_some()),
+        ("backup.after", after.is_some()),
+        ("backup.exclude", !exclude.is_empty()),
+        ("backup.pause_max_ms", pause_max.is_some()),
+    ])?;
+    let (before, after) = (before.map(words).unwrap_or_default(), after.map(words).unwrap_or_default());
     exclude.retain(|path| !path.is_empty());
     let covers = |point: &str| exclude.iter().any(|it| Path::new(point).starts_with(it.trim_end_matches(['/', '*'])));
-    for disk in spec.disks.iter().filter(|it| covers(&it.path)) {
-        eprintln!("note: disk {} is still saved, because only paths inside a disk can be excluded", disk.name);
+    if let Some(disk) = disks.iter().find(|it| covers(&it.path)) {
+        let text = format!("disk {} would still be saved, because only paths inside a disk can be excluded", disk.name);
+        bail!(CliError::refused(text, format!("exclude paths below {}", disk.path)));
     }
-    let pause_max_ms = pause_max.or(old.pause_max_ms);
-    spec.backup = Some(v1::BackupSpec { off: (old.off || off) && !on, before, after, exclude, pause_max_ms });
-    let request = v1::ApplyContainerRequest { spec: Some(spec), ..Default::default() };
+    let backup = Some(v1::BackupSpec { off, before, after, exclude, pause_max_ms: pause_max });
+    let spec = Some(v1::ContainerSpec { name, backup, ..Default::default() });
+    let request = v1::ApplyContainerRequest { spec, update_mask, ..Default::default() };
     let reply = session.client.ask(request).await.with_context(|| format!("change the backups of {container}"))?;
     let change = v1::Change { revision: reply.revision, ..Default::default() };
     session.print_change(&change, &format!("{container} has its new backup settings"));
@@ -280,7 +285,14 @@ async fn find(
     name: &str,
     backup: &str,
 ) -> Result<v1::GetBackupReply> {
-    choose(session, target, kind, name, &Which { backup: backup.to_owned(), at: None }).await
+    choose(session, target, kind, name, &Which { backup: backup.to_owned(), at: None }, Purpose::Look).await
+}
+
+/// A backup with a flaw may be looked at, but is restored only by its id.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Look,
+    Restore,
 }
 
 async fn choose(
@@ -289,6 +301,7 @@ async fn choose(
     kind: v1::BackupKind,
     name: &str,
     which: &Which,
+    purpose: Purpose,
 ) -> Result<v1::GetBackupReply> {
     let (target, name, backup) = (target.to_owned(), name.to_owned(), which.backup.clone());
     let doing = match (name.as_str(), backup.as_str()) {
@@ -297,7 +310,15 @@ async fn choose(
         (_, id) => format!("find backup {id}"),
     };
     let at_unix_ms = which.at.unwrap_or(0);
-    let request = v1::GetBackupRequest { target, kind: kind.into(), name, backup, with_secrets: false, at_unix_ms };
+    let request = v1::GetBackupRequest {
+        target,
+        kind: kind.into(),
+        name,
+        backup,
+        with_secrets: false,
+        at_unix_ms,
+        even_if_flawed: purpose == Purpose::Look,
+    };
     let found = session.client.ask_slowly(request).await.context(doing)?;
     ensure_not_later(found.backup.as_slice(), which.at)?;
     found.notes.iter().for_each(|note| eprintln!("note: {note}"));
@@ -331,6 +352,14 @@ fn without_old_manifests(newest_first: &[v1::Backup]) -> Vec<v1::Backup> {
     newest_first.iter().filter(is_kept).cloned().collect()
 }
 
+/// Errs if a restore of the whole cluster must not take `backup`. `command` restores it alone.
+fn ensure_sound(backup: &v1::Backup, command: &str) -> Result<()> {
+    backup_history::choice::ensure_sound(backup).map_err(|problem| {
+        let hint = problem.hint.as_deref().unwrap_or_default();
+        anyhow::anyhow!("{}; with `quoratectl {command}`, {hint}", problem.message)
+    })
+}
+
 async fn exists(session: &Session, name: &str) -> bool {
     let container = v1::GetContainerRequest { container: name.to_owned(), ..Default::default() };
     let disk = v1::GetDiskRequest { disk: name.to_owned(), ..Default::default() };
@@ -350,6 +379,9 @@ async fn latest(session: &Session, target: &str, at: Option<i64>) -> Result<Vec<
     let (target_name, at_unix_ms) = (target.to_owned(), at.unwrap_or(0));
     let request = v1::ListBackupsRequest { target: target_name, latest: true, at_unix_ms, ..Default::default() };
     let reply = list(session, request).await?;
+    if !reply.unreadable.is_empty() && at.is_none() {
+        bail!(CliError::refused("a newer backup may be lost", "--at now takes the newest that can be read"));
+    }
     ensure_not_later(&reply.backups, at)?;
     ensure!(!reply.more, "{target} has backups of more than 10,000 containers and disks; restore them by their ids");
     Ok(reply.backups)

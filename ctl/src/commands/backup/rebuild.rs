@@ -32,6 +32,8 @@ pub struct Rebuild<'s> {
     pub notes: Vec<String>,
     /// The things that have not come back, such as `disk data`.
     pub missing: BTreeSet<String>,
+    /// The containers and groups none of whose possible owners is here. They stay stopped, or they could run anywhere.
+    unconfined: BTreeSet<String>,
     /// New folders are read-only, because the cluster that they belong to may still use them.
     pub is_rehearsal: bool,
 }
@@ -51,7 +53,16 @@ impl<'s> Rebuild<'s> {
             bail!(CliError::missing(format!("there is no storage {name}"), "`quoratectl storage list` shows them"));
         }
         let (storages, notes, missing) = Default::default();
-        Ok(Rebuild { session, here, storage, storages, notes, missing, is_rehearsal: false })
+        Ok(Rebuild {
+            session,
+            here,
+            storage,
+            storages,
+            notes,
+            missing,
+            unconfined: BTreeSet::new(),
+            is_rehearsal: false,
+        })
     }
 
     pub fn note(&mut self, note: String) {
@@ -175,11 +186,16 @@ impl<'s> Rebuild<'s> {
     }
 
     fn keep_known_nodes(&mut self, name: &str, possible: &mut Vec<String>, preferred: &mut Vec<v1::OwnerTier>) {
-        let mut unknown = Vec::new();
-        for nodes in preferred.iter_mut().map(|tier| &mut tier.nodes).chain([possible]) {
+        let (mut unknown, was_limited) = (Vec::new(), !possible.is_empty());
+        for nodes in preferred.iter_mut().map(|tier| &mut tier.nodes).chain([&mut *possible]) {
             unknown.extend(nodes.extract_if(.., |node| !self.here.nodes.iter().any(|it| it.name == *node)));
         }
         preferred.retain(|tier| !tier.nodes.is_empty());
+        // An empty list allows every node.
+        if was_limited && possible.is_empty() {
+            self.missing.insert(format!("the possible owners of {name}"));
+            self.unconfined.insert(name.to_owned());
+        }
         unknown.sort();
         unknown.dedup();
         if !unknown.is_empty() {
@@ -239,6 +255,12 @@ impl<'s> Rebuild<'s> {
                         if disk.untouched { "It was never used" } else { "It has no backup" }
                     ));
                 };
+                if let Err(flaw) = super::ensure_sound(backup, &format!("backup restore-disk {name}")) {
+                    let request = v1::FreeDiskRequest { disk: name.clone(), ..Default::default() };
+                    session.order(request, "keep it free").await?;
+                    self.missing.insert(format!("disk {name}"));
+                    return Ok(format!("{kept_free}: {flaw}"));
+                }
                 (request.target, request.backup) = ((*target).to_owned(), backup.id.clone());
                 super::called(backup)
             }
@@ -284,6 +306,9 @@ impl<'s> Rebuild<'s> {
             self.disk(saved, disk, files).await?;
         }
         self.keep_known_nodes(&spec.name, &mut spec.possible_owners, &mut spec.preferred_owners);
+        if self.unconfined.contains(&spec.group) {
+            self.unconfined.insert(spec.name.clone());
+        }
         Ok(spec)
     }
 }
@@ -324,13 +349,14 @@ pub async fn existing(session: &Session) -> Result<BTreeMap<String, v1::Containe
 }
 
 /// Starts the containers that should run.
-pub async fn start(session: &Session, items: &mut [Item]) {
+pub async fn start(session: &Session, items: &mut [Item], rebuild: &Rebuild<'_>) {
     let start = async |item: &mut Item| {
-        let request = v1::StartContainerRequest { request_id: String::new(), container: item.name.clone() };
+        let request = v1::StartContainerRequest { container: item.name.clone(), ..Default::default() };
         let started = session.order(request, "it has its files, but was not started").await;
         item.result = started.map(|_| "being started".to_owned());
     };
-    let due = items.iter_mut().filter(|item| item.starts && item.result.is_ok());
+    let due =
+        items.iter_mut().filter(|item| item.starts && item.result.is_ok() && !rebuild.unconfined.contains(&item.name));
     stream::iter(due).for_each_concurrent(AT_ONCE, start).await;
 }
 

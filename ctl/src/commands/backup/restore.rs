@@ -10,7 +10,7 @@ use proto::v1::{self, BackupKind};
 use tonic::Code;
 
 use super::rebuild::{Files, Rebuild, opened};
-use super::{On, Which, called, choose, find, flaw, latest, runs};
+use super::{On, Which, called, choose, find, latest, runs};
 use crate::client::Failure;
 use crate::commands::container::snapshots::{until_done, until_filled};
 use crate::commands::container::{replacing, rescue};
@@ -94,7 +94,15 @@ async fn read(session: &Session, container: &str) -> Result<v1::Container, Failu
 pub async fn container(session: &Session, asked: Restore) -> Result<()> {
     // The steps below may differ from one try to the next, so `--request-id` is kept for the restore itself.
     let request_id = session.client.request_id();
-    let found = choose(session, &asked.on.target, BackupKind::Container, &asked.container, &asked.which).await?;
+    let found = choose(
+        session,
+        &asked.on.target,
+        BackupKind::Container,
+        &asked.container,
+        &asked.which,
+        super::Purpose::Restore,
+    )
+    .await?;
     let (backup, target, saved_name) = (found.backup.unwrap_or_default(), found.target, asked.container);
     // Members and agents of 0.4.0 do not tell whose backup it is.
     let is_own = backup.subject_id.is_empty() || backup.current_name == saved_name || saved_name.starts_with('@');
@@ -111,9 +119,6 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
             Ok(())
         }
     };
-    if flaw(&backup).is_some() {
-        eprintln!("note: this is {}", called(&backup));
-    }
     if let Some(path) = asked.path {
         if asked.replace {
             ensure_own(asked.into.is_none())?;
@@ -204,6 +209,7 @@ pub async fn container(session: &Session, asked: Restore) -> Result<()> {
             .collect::<Vec<_>>()
         {
             rebuild.note(format!("{name} is no longer a backend of service {}, which does not exist here", part.name));
+            rebuild.missing.insert(format!("service {}", part.name));
         }
         for part in spec.disks.extract_if(.., |part| found.replaced_disks.contains(&part.name)).collect::<Vec<_>>() {
             let disk = part.name;
@@ -312,7 +318,8 @@ pub(super) fn separate(spec: &mut v1::ContainerSpec) {
 
 pub async fn disk(session: &Session, asked: RestoreDisk) -> Result<()> {
     let request_id = session.client.request_id();
-    let found = choose(session, &asked.on.target, BackupKind::Disk, &asked.disk, &asked.which).await?;
+    let found =
+        choose(session, &asked.on.target, BackupKind::Disk, &asked.disk, &asked.which, super::Purpose::Restore).await?;
     if let Some(paths) = excluded(found.definition.as_ref()) {
         eprintln!("note: the disk was saved with a container whose backups exclude {paths}");
     }
@@ -341,9 +348,6 @@ pub async fn disk(session: &Session, asked: RestoreDisk) -> Result<()> {
         rebuild.create(crate::manifest::What::Disk(v1::Disk { name: name.clone(), storage, ..old })).await?;
     }
     let backup = found.backup.unwrap_or_default();
-    if flaw(&backup).is_some() {
-        eprintln!("note: this is {}", called(&v1::Backup { consistent_id: String::new(), ..backup.clone() }));
-    }
     let doing = format!("restore disk {name} from {}", called(&backup));
     let (target, backup, saved_disk) = (found.target, backup.id, asked.disk);
     let goes_on = replacing::goes_on(&format!("disk {name}"));

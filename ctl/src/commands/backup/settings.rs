@@ -165,7 +165,7 @@ pub async fn protect_targets(
 ) -> Result<()> {
     for own in shared {
         let note = format!("backup target {} is read-only here", own.name);
-        targets::apply(session, v1::BackupTarget { read_only: Some(true), ..own }).await?;
+        targets::apply(session, v1::BackupTarget { read_only: Some(true), ..own }, vec!["read_only".into()]).await?;
         rebuild.note(note);
     }
     Ok(())
@@ -194,7 +194,12 @@ pub async fn resume_schedules(
                 if own.schedule.as_ref().is_none_or(|it| it.every_ms == 0) && schedule.every_ms > 0 =>
             {
                 let note = format!("backups to {} are made {} again", own.name, targets::when(schedule));
-                targets::apply(session, v1::BackupTarget { schedule: Some(schedule.clone()), ..own }).await?;
+                targets::apply(
+                    session,
+                    v1::BackupTarget { schedule: Some(schedule.clone()), ..own },
+                    vec!["schedule".into()],
+                )
+                .await?;
                 rebuild.note(note);
             }
             _ => {}

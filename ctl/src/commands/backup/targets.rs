@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
+use proto::convert::mask;
 use proto::v1;
 use serde_json::json;
 
@@ -107,7 +108,7 @@ pub struct Schedule {
     #[command(flatten)]
     on: On,
     /// Time between two backups, for example 6h or 1d
-    #[arg(long, value_name = "TIME", value_parser = args::positive_millis)]
+    #[arg(long, value_name = "TIME", value_parser = args::positive_long_millis)]
     every: Option<u64>,
     /// Time from which these periods are counted, as 02:00, 'Sun 02:00' or 02:00+01:00; in UTC unless an offset follows
     /// [default: Thu 00:00]
@@ -132,17 +133,17 @@ pub struct Schedule {
     #[arg(long, value_name = "N")]
     keep_yearly: Option<u32>,
     /// Keep all backups of this last time, whatever the other options say; 0 for none [default: 2d]
-    #[arg(long, value_name = "TIME", value_parser = args::millis)]
+    #[arg(long, value_name = "TIME", value_parser = args::long_millis)]
     keep_within: Option<u64>,
     /// Time between two verifications of each running container; 0 for none [default: 0]
-    #[arg(long, value_name = "TIME", value_parser = args::millis)]
+    #[arg(long, value_name = "TIME", value_parser = args::long_millis)]
     verify_every: Option<u64>,
     /// Longest pause of a container that sets none. If that is too short, its backup is not crash-consistent [default:
     /// 10s]
     #[arg(long, value_name = "TIME", value_parser = args::millis)]
     pause_max: Option<u64>,
-    /// Age at which the last good backup raises an alarm [default: a twelfth more than --every, at least 10m more]
-    #[arg(long, value_name = "TIME", value_parser = args::millis)]
+    /// Age at which the last good backup raises an alarm [default: a twelfth more than --every, at least 10min more]
+    #[arg(long, value_name = "TIME", value_parser = args::long_millis)]
     alarm_after: Option<u64>,
     /// Make backups and verifications only on request
     #[arg(long, conflicts_with_all = ["every", "verify_every"])]
@@ -185,8 +186,10 @@ pub async fn run(session: &Session, command: Target) -> Result<()> {
         Target::Set { name, secrets, read_only, writable } => {
             let (secrets, read_only) =
                 (Some(secrets.message(BTreeMap::new())?), (read_only || writable).then_some(read_only));
-            let change =
-                apply(session, v1::BackupTarget { secrets, read_only, ..named(session, &name).await? }).await?;
+            // Secrets that are left out keep their values.
+            let mask = mask::of([("secrets", true), ("read_only", read_only.is_some())]);
+            let target = v1::BackupTarget { name: name.clone(), secrets, read_only, ..Default::default() };
+            let change = apply(session, target, mask).await?;
             session.print_change(&change, &format!("backup target {name} is changed"));
             Ok(())
         }
@@ -234,7 +237,7 @@ async fn add(session: &Session, target: v1::BackupTarget, secrets: Secrets) -> R
         true => "`quoratectl backup list` shows its backups.",
         false => "`quoratectl backup schedule --every 1d --keep-daily 7` saves everything from now on.",
     };
-    let change = apply(session, v1::BackupTarget { secrets: Some(secrets), ..target }).await?;
+    let change = apply(session, v1::BackupTarget { secrets: Some(secrets), ..target }, Vec::new()).await?;
     // The password is printed even if the check cannot be made.
     let checked = check(session, name.clone()).await;
     let programs = || json!({ "revision": change.revision.to_string(), "target": name, "password": drawn });
@@ -263,10 +266,10 @@ fn ensure_open(checked: &v1::CheckBackupTargetReply, subject: &str) -> Result<()
     }
 }
 
-pub(super) async fn apply(session: &Session, target: v1::BackupTarget) -> Result<v1::Change> {
+/// An empty `update_mask` stands for all fields.
+pub(super) async fn apply(session: &Session, target: v1::BackupTarget, update_mask: Vec<String>) -> Result<v1::Change> {
     let doing = format!("set up backup target {}", target.name);
-    let request =
-        v1::ApplyBackupTargetRequest { request_id: String::new(), target: Some(target), ..Default::default() };
+    let request = v1::ApplyBackupTargetRequest { request_id: String::new(), target: Some(target), update_mask };
     session.client.ask_slowly(request).await.context(doing)
 }
 
@@ -288,26 +291,42 @@ async fn named(session: &Session, name: &str) -> Result<v1::BackupTarget> {
 }
 
 pub async fn schedule(session: &Session, asked: Schedule) -> Result<()> {
-    let mut target = named(session, &asked.on.target).await?;
-    let old = target.schedule.unwrap_or_default();
-    let unless_off = |new: Option<u64>, old| if asked.off { 0 } else { new.unwrap_or(old) };
-    let schedule = v1::BackupSchedule {
-        every_ms: unless_off(asked.every, old.every_ms),
-        at: asked.at.unwrap_or(old.at),
-        keep_last: asked.keep_last.unwrap_or(old.keep_last),
-        keep_hourly: asked.keep_hourly.unwrap_or(old.keep_hourly),
-        keep_daily: asked.keep_daily.unwrap_or(old.keep_daily),
-        keep_weekly: asked.keep_weekly.unwrap_or(old.keep_weekly),
-        keep_monthly: asked.keep_monthly.unwrap_or(old.keep_monthly),
-        keep_yearly: asked.keep_yearly.unwrap_or(old.keep_yearly),
-        keep_within_ms: asked.keep_within.or(old.keep_within_ms),
-        pause_max_ms: asked.pause_max.unwrap_or(old.pause_max_ms),
-        verify_every_ms: unless_off(asked.verify_every, old.verify_every_ms),
-        alarm_after_ms: asked.alarm_after.unwrap_or(old.alarm_after_ms),
+    let v1::BackupTarget { name, schedule: old, .. } = named(session, &asked.on.target).await?;
+    let old = old.unwrap_or_default();
+    let mask = mask::of([
+        ("schedule.every_ms", asked.off || asked.every.is_some()),
+        ("schedule.at", asked.at.is_some()),
+        ("schedule.keep_last", asked.keep_last.is_some()),
+        ("schedule.keep_hourly", asked.keep_hourly.is_some()),
+        ("schedule.keep_daily", asked.keep_daily.is_some()),
+        ("schedule.keep_weekly", asked.keep_weekly.is_some()),
+        ("schedule.keep_monthly", asked.keep_monthly.is_some()),
+        ("schedule.keep_yearly", asked.keep_yearly.is_some()),
+        ("schedule.keep_within_ms", asked.keep_within.is_some()),
+        ("schedule.pause_max_ms", asked.pause_max.is_some()),
+        ("schedule.verify_every_ms", asked.off || asked.verify_every.is_some()),
+        ("schedule.alarm_after_ms", asked.alarm_after.is_some()),
+    ]);
+    let unless_off = |millis: Option<u64>| millis.filter(|_| !asked.off).unwrap_or_default();
+    let schedule = Some(v1::BackupSchedule {
+        every_ms: unless_off(asked.every),
+        at: asked.at.unwrap_or_default(),
+        keep_last: asked.keep_last.unwrap_or_default(),
+        keep_hourly: asked.keep_hourly.unwrap_or_default(),
+        keep_daily: asked.keep_daily.unwrap_or_default(),
+        keep_weekly: asked.keep_weekly.unwrap_or_default(),
+        keep_monthly: asked.keep_monthly.unwrap_or_default(),
+        keep_yearly: asked.keep_yearly.unwrap_or_default(),
+        keep_within_ms: asked.keep_within,
+        pause_max_ms: asked.pause_max.unwrap_or_default(),
+        verify_every_ms: unless_off(asked.verify_every),
+        alarm_after_ms: asked.alarm_after.unwrap_or_default(),
+    });
+    // Without options, it only shows the schedule.
+    let change = match mask.is_empty() {
+        true => v1::Change { changed: Some(false), ..Default::default() },
+        false => apply(session, v1::BackupTarget { name: name.clone(), schedule, ..Default::default() }, mask).await?,
     };
-    let name = target.name.clone();
-    target.schedule = Some(schedule);
-    let change = apply(session, target).await?;
     // The cluster has turned the time into UTC.
     let schedule = named(session, &name).await?.schedule.unwrap_or_default();
     let mut text = format!("backups to {name} are made {}; kept: {}", when(&schedule), kept(&schedule));

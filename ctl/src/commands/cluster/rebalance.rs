@@ -7,7 +7,7 @@ use clap::Args;
 use proto::v1;
 
 use crate::commands::plan::Planning;
-use crate::commands::warnings::warn_of_losses;
+use crate::commands::warnings::ensure_no_losses;
 use crate::session::{Awaited, Session, Wait, WaitStatus};
 
 #[derive(Args)]
@@ -53,8 +53,9 @@ pub async fn run(session: &Session, Rebalance { live_only, abort, planning, wait
         })
     });
     let ended = ended.await;
-    warn_of_losses(session, change.revision).await;
+    let losses = ensure_no_losses(session, change.revision).await;
     let ended = ended?;
     session.print("GetRebalanceReply", &ended, || format!("rebalancing has ended: {}", ended.outcome));
-    Ok(())
+    anyhow::ensure!(!ended.has_failed, "rebalancing has not finished its work");
+    losses
 }

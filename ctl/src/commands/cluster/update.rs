@@ -9,7 +9,7 @@ use proto::v1::{self, UpdateControl, UpdateStatus, UpdateStep};
 use crate::args;
 use crate::client::Failure;
 use crate::commands::plan::Planning;
-use crate::commands::warnings::warn_of_losses;
+use crate::commands::warnings::ensure_no_losses;
 use crate::errors::CliError;
 use crate::output::{facts, table, utc, word};
 use crate::session::{Awaited, Session, Wait, WaitStatus};
@@ -114,7 +114,7 @@ async fn follow(session: &Session, from: u64) -> Result<()> {
         })
     });
     let ended = ended.await;
-    warn_of_losses(session, from).await;
+    let losses = ensure_no_losses(session, from).await;
     let ended = ended?;
     let failed = ended.nodes.iter().find(|it| it.step() == UpdateStep::Failed);
     match (ended.status(), failed) {
@@ -126,7 +126,7 @@ async fn follow(session: &Session, from: u64) -> Result<()> {
         (UpdateStatus::Aborted, _) => bail!("the update was aborted"),
         _ => session.print("GetUpdateReply", &ended, || shown(&ended)),
     }
-    Ok(())
+    losses
 }
 
 fn shown(update: &v1::GetUpdateReply) -> String {

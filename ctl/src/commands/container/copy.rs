@@ -98,10 +98,13 @@ async fn put(session: &Session, source: &Path, start: v1::CopyStart) -> Result<(
         let sending = tokio::task::spawn_blocking(move || send(&source, &[], input));
         let ended = receiver.end(io::sink()).await;
         match sending.await? {
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
-            left_out => left_out?.notes(keeps_owners).for_each(|it| note(&it)),
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => succeeded(ended?),
+            left_out => {
+                let left_out = left_out?;
+                succeeded(ended?)?;
+                Ok(left_out.ensure_none(keeps_owners)?)
+            }
         }
-        succeeded(ended?)
     };
     with_files(session, &container, Box::pin(visit)).await
 }
@@ -111,14 +114,10 @@ async fn get(session: &Session, start: v1::CopyStart, target: &str) -> Result<()
     let owners = if start.keeps_owners { Owners::OfStream } else { Owners::OfTarget(None) };
     let container = super::get(session, &start.container).await?;
     let spec = container.spec.filter(|_| container.is_in_rescue).unwrap_or_default();
-    for point in spec
-        .disks
-        .iter()
-        .map(|it| &it.path)
-        .chain(spec.folders.iter().map(|it| &it.path))
-        .filter(|it| Path::new(it).starts_with(&source))
-    {
-        note(&format!("{point} is empty while {} is stopped", spec.name));
+    let mut points = spec.disks.iter().map(|it| &it.path).chain(spec.folders.iter().map(|it| &it.path));
+    if let Some(point) = points.find(|point| Path::new(point).starts_with(&source)) {
+        let text = format!("{point} is not mounted while {} is stopped, so the copy would lack its files", spec.name);
+        bail!(CliError::refused(text, "start the container, or copy the paths beside it"));
     }
     let sender = Program::start(session, start).await?;
     let receiving = tokio::task::spawn_blocking(move || {

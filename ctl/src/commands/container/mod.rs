@@ -79,7 +79,13 @@ pub enum Container {
     /// Starts containers
     #[command(mut_args(returns_at_once))]
     #[command(after_help = "Example: quoratectl container start db web --wait")]
-    Start(Targets),
+    Start {
+        #[command(flatten)]
+        targets: Targets,
+        /// Start on a new, empty volume, in place of one that is missing
+        #[arg(long)]
+        afresh: bool,
+    },
     /// Stops containers; releases their capacity, and keeps their definitions and data
     #[command(mut_args(returns_at_once))]
     #[command(after_help = "Example: quoratectl container stop web db --wait")]
@@ -310,7 +316,9 @@ pub async fn run(session: &Session, command: Container) -> Result<()> {
         Container::BatchCreate { file } => batch::create(session, &file).await,
         Container::List(asked) => list(session, asked).await,
         Container::Show { container, stale } => display::show(session, container, stale).await,
-        Container::Start(targets) => targets.each(session, async |it| start(session, it).await).await,
+        Container::Start { targets, afresh } => {
+            targets.each(session, async |it| start(session, it, afresh).await).await
+        }
         Container::Stop { targets, force } => targets.each(session, async |it| stop(session, it, force).await).await,
         Container::Restart(targets) => targets.each(session, async |it| restart(session, it).await).await,
         Container::Move { target, to, storage: Some(storage), disk, .. } => {
@@ -447,9 +455,9 @@ async fn whole(session: &Session, spec: Spec) -> Result<v1::ContainerSpec> {
     Ok(spec)
 }
 
-async fn start(session: &Session, Target { container, wait, planning }: Target) -> Result<()> {
+async fn start(session: &Session, Target { container, wait, planning }: Target, afresh: bool) -> Result<()> {
     let before = Before::read(session, &container, wait.or(false)).await?;
-    let request = v1::StartContainerRequest { request_id: String::new(), container: container.clone() };
+    let request = v1::StartContainerRequest { request_id: String::new(), container: container.clone(), afresh };
     let Some(change) = planning.order(session, request, &format!("start {container}")).await? else { return Ok(()) };
     note_delayed_start(session).await;
     if !wait.or(false) {

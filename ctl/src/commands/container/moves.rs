@@ -35,12 +35,12 @@ pub(super) async fn run(session: &Session, target: Target, to: String, method: v
             eprintln!("warning: {}", loss.text);
             return Err(error);
         }
-        (Ok(moved), Some(loss)) if method == v1::MoveMethod::Live => {
+        (Ok(moved), Some(loss)) => {
             bail!("{}; {}", runs(&container, &moved, session.is_wide()), loss.text)
         }
         (moved, _) => moved?,
     };
-    let how = match (last("memory-resumed").filter(|_| loss.is_none()), loss.or(last("moves-by-restart"))) {
+    let how = match (last("memory-resumed"), last("moves-by-restart")) {
         _ if node_of(&before).is_none() || events.is_empty() => String::new(),
         (Some(_), _) => "\nmigrated live, with its memory and connections".to_owned(),
         (None, Some(why)) => format!("\n{}", why.text),

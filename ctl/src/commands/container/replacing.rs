@@ -187,7 +187,7 @@ impl Restore<'_> {
     async fn start(&self, session: &Session) -> Result<()> {
         let (name, container) = (self.name(), format!("@{}", self.container.id));
         let epoch = get(session, &container).await?.epoch;
-        let request = v1::StartContainerRequest { request_id: String::new(), container: container.clone() };
+        let request = v1::StartContainerRequest { container: container.clone(), ..Default::default() };
         let change = session.order(request, &format!("start {name}")).await?;
         Box::pin(booted(session, name, &container, (change.revision, epoch + 1))).await.map(drop)
     }

@@ -30,20 +30,18 @@ const CLOSING: Duration = Duration::from_secs(10);
 pub struct Rescue {
     /// Name of the container, or @ID
     container: String,
+    /// First run `e2fsck -fy` on a volume that does not mount; damaged files may be removed or lose their names
+    #[arg(long)]
+    repair: bool,
     /// Program to run, with its arguments [default: sh]
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
 }
 
-pub(super) async fn run(session: &Session, Rescue { container, mut command }: Rescue) -> Result<()> {
+pub(super) async fn run(session: &Session, Rescue { container, repair, mut command }: Rescue) -> Result<()> {
     let before = get(session, &container).await?;
     let was_wanted = before.desired() == DesiredState::Running;
     if was_wanted {
-        let level = session.client.ask(v1::StatusRequest::default()).await?.feature_level;
-        ensure!(
-            level >= cluster::level::REPAIRS,
-            CliError::refused("some members are too old for a rescue", "upgrade them")
-        );
         let is_off = session.client.ask(v1::GetShutdownRequest::default()).await?.stage() != v1::ShutdownStage::None;
         ensure!(!is_off, CliError::refused("the cluster is shut down", "`quoratectl cluster resume` ends that"));
         if !session.format.is_for_programs() {
@@ -59,9 +57,11 @@ pub(super) async fn run(session: &Session, Rescue { container, mut command }: Re
     if command.is_empty() {
         command.push("sh".to_owned());
     }
-    let visited =
-        with_files(session, &container, Box::pin(exec::exec(session, Exec::in_rescue(container.clone(), command))))
-            .await;
+    let visit = Box::pin(exec::exec(session, Exec::in_rescue(container.clone(), command)));
+    let visited = match repair {
+        true => in_rescue(session, v1::RescueContainerRequest { repair, ..request(&container) }, visit).await,
+        false => with_files(session, &container, visit).await,
+    };
     if was_wanted && !session.format.is_for_programs() {
         eprintln!("note: {container} stays stopped; `quoratectl container start {container}` starts it");
     }
@@ -93,8 +93,20 @@ pub(super) async fn with_files(
         };
         return visit.await.map_err(hint);
     }
+    in_rescue(session, request(container), visit).await
+}
+
+fn request(container: &str) -> v1::RescueContainerRequest {
+    v1::RescueContainerRequest { container: container.to_owned(), ..Default::default() }
+}
+
+async fn in_rescue(
+    session: &Session,
+    request: v1::RescueContainerRequest,
+    visit: Pin<Box<impl Future<Output = Result<()>>>>,
+) -> Result<()> {
+    let container = &request.container.clone();
     waiting::until(session, container, DesiredState::Stopped, Instant::now()).await?;
-    let request = v1::RescueContainerRequest { request_id: String::new(), container: container.to_owned() };
     session.order(request, &format!("open the files of {container}")).await?;
     with_spinner(|| format!("opening the files of {container}"), until_open(session, container)).await?;
     let visited = visit.await;

@@ -44,6 +44,9 @@ pub struct Set {
     /// Key of a manifest that gets its default again, for example ports or environment.DEBUG; may be repeated
     #[arg(long, value_name = "KEY")]
     unset: Vec<String>,
+    /// Allow other templates after it has run; it loses every file that it has never changed
+    #[arg(long)]
+    change_template: bool,
     /// Restart it if a change needs that
     #[arg(long)]
     now: bool,
@@ -64,7 +67,7 @@ fn without_default(arg: Arg) -> Arg {
 }
 
 pub async fn run(session: &Session, asked: Set) -> Result<()> {
-    let Set { container, mut add_network, remove_network, unset, now, wait, plan, options } = asked;
+    let Set { container, mut add_network, remove_network, unset, change_template, now, wait, plan, options } = asked;
     let mut given = options.message()?;
     let v1::Resources { cpu_millis, memory_bytes } = given.resources.take().unwrap_or_default();
     let [cpu_millis, memory_bytes] = [cpu_millis, memory_bytes].map(|it| Some(it).filter(|it| *it > 0));
@@ -113,17 +116,24 @@ pub async fn run(session: &Session, asked: Set) -> Result<()> {
         );
     }
     spec.networks = super::attachments::changed(spec.networks, &remove_network, add_network);
-    if let Some(note) = note_on_keys(&before, &spec) {
-        eprintln!("note: {note}");
+    let is_program = !spec.command.is_empty() && spec.privileges() != v1::Privileges::System;
+    if is_program && spec.ssh_keys.iter().any(|key| !before.ssh_keys.contains(key)) {
+        let text = format!("{container} runs a program, and SSH keys are written only for a system or an init");
+        bail!(CliError::refused(text, "add the key inside with `quoratectl container exec`"));
+    }
+    if !is_program && before.ssh_keys.iter().any(|key| !spec.ssh_keys.contains(key)) {
+        eprintln!("note: earlier SSH keys work until you remove them from /root/.ssh/authorized_keys inside");
     }
     if plan {
         let resources =
             Some(v1::Resources { cpu_millis: cpu_millis.unwrap_or(0), memory_bytes: memory_bytes.unwrap_or(0) });
-        return show_plan(session, overlaid(&spec, &v1::ContainerSpec { resources, ..Default::default() }), now).await;
+        let how = v1::PlanManifestRequest { restart: now, change_template, ..Default::default() };
+        return show_plan(session, overlaid(&spec, &v1::ContainerSpec { resources, ..Default::default() }), how).await;
     }
     let request = v1::ApplyContainerRequest {
         spec: Some(spec),
         restart: now,
+        change_template,
         if_revision: Some(there.revision),
         ..Default::default()
     };
@@ -151,17 +161,6 @@ pub async fn run(session: &Session, asked: Set) -> Result<()> {
     Ok(())
 }
 
-/// Returns what a change of the SSH keys does not do.
-fn note_on_keys(before: &v1::ContainerSpec, after: &v1::ContainerSpec) -> Option<&'static str> {
-    let is_program = !after.command.is_empty() && after.privileges() != v1::Privileges::System;
-    if is_program {
-        let has_new = after.ssh_keys.iter().any(|key| !before.ssh_keys.contains(key));
-        return has_new.then_some("SSH keys are written only for a system, or a container that runs an init");
-    }
-    let has_dropped = before.ssh_keys.iter().any(|key| !after.ssh_keys.contains(key));
-    has_dropped.then_some("earlier SSH keys work until you remove them from /root/.ssh/authorized_keys inside")
-}
-
 /// Returns the size that its volume has, which a definition that waits for the next start does not tell.
 async fn size_in_force(session: &Session, container: &v1::Container) -> Result<u64> {
     use v1::storage::Kind;
@@ -186,11 +185,10 @@ async fn size_in_force(session: &Session, container: &v1::Container) -> Result<u
     Ok(defined.max(measured.unwrap_or(0)))
 }
 
-async fn show_plan(session: &Session, spec: v1::ContainerSpec, restart: bool) -> Result<()> {
-    let (doing, storage) = (format!("plan to change {}", spec.name), spec.storage.clone());
+async fn show_plan(session: &Session, spec: v1::ContainerSpec, how: v1::PlanManifestRequest) -> Result<()> {
+    let (doing, storage, restart) = (format!("plan to change {}", spec.name), spec.storage.clone(), how.restart);
     let manifest = Some(v1::Manifest { containers: vec![spec], ..Default::default() });
-    let reply =
-        session.client.ask(v1::PlanManifestRequest { manifest, restart, ..Default::default() }).await.context(doing)?;
+    let reply = session.client.ask(v1::PlanManifestRequest { manifest, ..how }).await.context(doing)?;
     let change = reply.changes.first().cloned().unwrap_or_default();
     if let Some(problem) = change.problem {
         bail!(CliError::refused(problem.message, problem.hint));

@@ -132,6 +132,9 @@ pub enum Data {
         /// A vzdump, an `incus export`, an `lxc export`, or a root directory or its tar archive, on this machine
         #[arg(long, value_name = "PATH", conflicts_with_all = ["archive", "template", "apps"])]
         from: Option<PathBuf>,
+        /// Import it although mounts, devices, interfaces or firewall rules of the original are not carried over
+        #[arg(long, requires = "from")]
+        accept_differences: bool,
         /// Print the manifest and each difference from the original, and change nothing
         #[arg(long, alias = "dry-run", requires = "from")]
         plan: bool,
@@ -171,8 +174,13 @@ pub async fn run(session: &Session, command: Data) -> Result<()> {
             let words = (format!("exporting to archive {archive}"), format!("the data of {container} are in {place}"));
             work(session, asked, &container, wait, words).await
         }
-        Data::Import { spec, from: Some(from), plan, node, wait, .. } => {
-            super::import::run(session, *spec, &from, plan, &node.unwrap_or_default(), wait).await
+        Data::Import { spec, from: Some(from), plan, accept_differences, node, wait, .. } => {
+            let mode = match (plan, accept_differences) {
+                (true, _) => super::import::Mode::Plan,
+                (false, true) => super::import::Mode::AcceptDifferences,
+                (false, false) => super::import::Mode::Import,
+            };
+            super::import::run(session, *spec, &from, mode, &node.unwrap_or_default(), wait).await
         }
         Data::Import { spec, archive, wait, .. } => {
             let (name, archive) = (spec.name().to_owned(), archive.unwrap_or_default());

@@ -71,7 +71,10 @@ pub async fn set(session: &Session, Set { name, default, definition, plan, resta
     let doing = format!("change network {name}");
     let request = v1::GetNetworkRequest { network: name.clone(), ..Default::default() };
     let before = session.client.ask(request).await.context(doing.clone())?.network.unwrap_or_default();
+    let mut update_mask = definition.mask();
     let after = definition.applied_to(&before)?;
+    // A new subnet takes the pool along.
+    update_mask.extend((after.pool != before.pool).then(|| "pool".to_owned()));
     let manifest = Some(v1::Manifest { networks: vec![after.clone()], ..v1::Manifest::default() });
     let planned = session.client.ask(v1::PlanManifestRequest { manifest, ..Default::default() }).await;
     let planned = planned.context(doing.clone())?;
@@ -92,19 +95,9 @@ pub async fn set(session: &Session, Set { name, default, definition, plan, resta
         format!("\n{} with the old settings; use `quoratectl container restart NAME`", count(waiting, "container"))
     };
     let done = format!("network {name} is changed; its containers follow at their next start{lines}{next}");
-    let (name_servers, search_domain) = (after.name_servers.clone(), after.search_domain.clone());
-    // Members before 0.6.0 can change only these.
-    if after == (v1::Network { name_servers: name_servers.clone(), search_domain: search_domain.clone(), ..before }) {
+    if !update_mask.is_empty() {
         let request =
-            v1::SetNameServersRequest { request_id: String::new(), network: name, name_servers, search_domain };
-        session.change(request, &doing, &done).await?;
-    } else {
-        let request = v1::RegisterNetworkRequest {
-            request_id: String::new(),
-            network: Some(after),
-            replace: true,
-            ..Default::default()
-        };
+            v1::RegisterNetworkRequest { request_id: String::new(), network: Some(after), replace: true, update_mask };
         session.change(request, &doing, &done).await?;
     }
     if restart {
@@ -141,6 +134,19 @@ async fn check_nodes(session: &Session, changes: &[v1::PlannedChange]) -> Result
 }
 
 impl Definition {
+    fn mask(&self) -> Vec<String> {
+        proto::convert::mask::of([
+            ("subnet", self.subnet.is_some()),
+            ("pool", self.pool.is_some()),
+            ("gateway", self.gateway.is_some()),
+            ("bridge", self.bridge.is_some()),
+            ("vlan", self.vlan.is_some()),
+            ("mtu", self.mtu.is_some()),
+            ("name_servers", self.name_servers.is_some()),
+            ("search_domain", self.search_domain.is_some()),
+        ])
+    }
+
     fn applied_to(self, before: &v1::Network) -> Result<v1::Network> {
         let mut after = before.clone();
         after.subnet = self.subnet.unwrap_or(after.subnet);

@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use proto::{Problem, v1};
+use proto::v1;
 
 use super::{about, get, health, intent};
 use crate::args;
-use crate::client::Failure;
 use crate::commands::plan::Planning;
-use crate::commands::warnings::warn_of_losses;
+use crate::commands::warnings::ensure_no_losses;
 use crate::output::{count, time, utc, word};
 use crate::session::{Awaited, Session, Wait, WaitStatus};
 
@@ -53,6 +52,9 @@ pub struct Reboot {
     /// Time for which its containers wait for it before they start elsewhere
     #[arg(long, value_name = "TIME", value_parser = args::millis, default_value = "10m")]
     back_within: u64,
+    /// Only let its containers wait; you reboot the machine yourself
+    #[arg(long)]
+    by_hand: bool,
     #[command(flatten)]
     planning: Planning,
 }
@@ -93,30 +95,29 @@ pub async fn drain(session: &Session, asked: Drain) -> Result<()> {
         Ok(if now.containers == 0 { WaitStatus::Reached(now) } else { WaitStatus::NotYet(left(&now)) })
     });
     let empty = empty.await;
-    warn_of_losses(session, change.revision).await;
+    let losses = ensure_no_losses(session, change.revision).await;
     let empty = empty?;
     session.print("Node", &empty, || {
         format!("{node} is empty\nnext: `quoratectl node maintain {node}`, then it may be switched off")
     });
-    Ok(())
+    losses
 }
 
-pub async fn reboot(session: &Session, Reboot { node, back_within, planning }: Reboot) -> Result<()> {
+pub async fn reboot(session: &Session, Reboot { node, back_within, by_hand, planning }: Reboot) -> Result<()> {
     let request =
         v1::ExpectRebootRequest { request_id: String::new(), node: node.clone(), back_within_ms: Some(back_within) };
     let Some(change) = planning.order(session, request, &format!("reboot {node}")).await? else { return Ok(()) };
     let waits = format!("its containers wait for it for {}", time(back_within));
+    if by_hand {
+        let next = format!("next: reboot the machine, or cancel with `quoratectl node return {node}`");
+        session.print("Change", &change, || format!("{node} may be rebooted now; {waits}\n{next}"));
+        return Ok(());
+    }
     let done = match session.client.ask(v1::RebootRequest { request_id: String::new(), node: node.clone() }).await {
         Ok(_) => format!("{node} is rebooting; {waits}"),
-        Err(Failure::Problem(Problem { reason, .. }))
-            if ["reboot-not-allowed", "agent-too-old", "no-session"].contains(&&*reason) =>
-        {
-            format!(
-                "{node} may be rebooted now; {waits}\nnext: reboot the machine, or cancel with `quoratectl node return {node}`"
-            )
-        }
         Err(failure) => {
-            return Err(failure).with_context(|| format!("{node} may be rebooted, but its agent did not do it"));
+            let next = format!("reboot it yourself, or cancel with `quoratectl node return {node}`");
+            return Err(failure).with_context(|| format!("{node} is not rebooted, but {waits}; {next}"));
         }
     };
     session.print("Change", &change, || done);

@@ -88,6 +88,9 @@ pub enum Node {
     Remove {
         /// Name of the node, or @ID
         node: String,
+        /// Remove it although it has the only copy of a container's files
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         planning: Planning,
     },
@@ -205,18 +208,9 @@ pub async fn run(session: &Session, command: Node) -> Result<()> {
         }
         Node::Leave { node, wait } => leave(session, &node, wait).await,
         Node::ConfirmDown(asked) => confirm_down(session, asked).await,
-        Node::Remove { node, planning } => {
-            let (request, doing) = (v1::RemoveNodeRequest { request_id, node: node.clone() }, format!("remove {node}"));
-            // Only the plan names the containers whose files stay on the machine. A refusal is left to the removal.
-            let question = v1::ForeseeRequest { action: Some(request.clone().into()), ..Default::default() };
-            let notes = session.client.ask(question).await.map(|plan| plan.notes).unwrap_or_default();
-            if let Some(change) = planning.order(session, request, &doing).await? {
-                let notes: String = notes.iter().map(|note| format!("\nnote: {note}")).collect();
-                session.print("Change", &change, || {
-                    format!("{node} is removed{}{notes}", session.revision_note(change.revision))
-                });
-            }
-            Ok(())
+        Node::Remove { node, force, planning } => {
+            let (doing, done) = (format!("remove {node}"), format!("{node} is removed"));
+            planning.change(session, v1::RemoveNodeRequest { request_id, node, force }, &doing, &done).await
         }
     }
 }

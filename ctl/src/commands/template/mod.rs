@@ -140,6 +140,9 @@ pub enum Template {
         /// Keep its files on the storage
         #[arg(long)]
         keep_files: bool,
+        /// Remove it although a container has had it before, and would need it to get its files back
+        #[arg(long)]
+        force: bool,
     },
     /// Deletes the files of an imported template that is no longer registered
     Discard {
@@ -261,9 +264,9 @@ pub async fn run(session: &Session, command: Template) -> Result<()> {
             copies::verify(session, v1::VerifyTemplateRequest { template: name, storage, node }).await
         }
         Template::Sync(wanted) => sync::run(session, wanted).await,
-        Template::Remove { name, keep_files } => {
+        Template::Remove { name, keep_files, force } => {
             let digest = if keep_files { None } else { copies::unshared(session, &name).await? };
-            let request = v1::RemoveTemplateRequest { request_id: String::new(), template: name.clone() };
+            let request = v1::RemoveTemplateRequest { request_id: String::new(), template: name.clone(), force };
             session.change(request, &format!("remove template {name}"), &format!("template {name} is removed")).await?;
             let Some(digest) = digest else { return Ok(()) };
             let request =

@@ -48,6 +48,7 @@ pub fn membership(index: u64, voters: &[u64]) -> Arc<MembershipIdentity> {
 pub fn spec(container: u64) -> Arc<WantedSpec> {
     let name = |text: &str| Name::new(text).expect("a constant name is well formed");
     Arc::new(WantedSpec {
+        volume_access: Default::default(),
         disks: Arc::default(),
         container: ContainerId(container),
         spec: Arc::new(ContainerSpec {

@@ -1,23 +1,13 @@
-//! Decides which files a backup leaves out: the paths that the container excludes, and huge files that hold almost
-//! nothing. Paths here are relative to the top of the backup.
+//! Decides which files a backup leaves out: the paths that the container excludes. Paths here are relative to the top
+//! of the backup.
 
-use std::fs::Metadata;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use super::DISKS;
-use super::restic::shortened;
 use crate::storage::volume::shifted::{STORED, STORES};
 use crate::storage::volume::{COPY, DATA, UPPER};
-
-/// restic reads holes as zeros, for about a minute in 8 GiB, and any user of a container can make terabytes of them. So
-/// a file of this size is left out if it holds no more than [`SPARSE_DATA_MAX`].
-const SPARSE_BYTES: u64 = 8 << 30;
-const SPARSE_DATA_MAX: u64 = 1 << 20;
-/// Maximum number of files that a note names.
-pub const NAMED_MAX: usize = 3;
 
 /// A container's excluded paths, and the mount point of each of its shared disks.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -54,17 +44,6 @@ impl Excludes {
     pub fn inside(&self, path: &Path) -> PathBuf {
         self.parts().find_map(|(part, point)| Some(point.join(path.strip_prefix(part).ok()?))).unwrap_or(path.into())
     }
-
-    /// Returns the words for files that could not be saved, each with its reason; empty if there are none.
-    pub fn note(&self, files: &[(PathBuf, &str)]) -> String {
-        let named = files.iter().take(NAMED_MAX);
-        let named = named.map(|(path, why)| format!("{} ({why})", shortened(&format!("{:?}", self.inside(path)), 200)));
-        match (named.collect::<Vec<_>>().join(", "), files.len().saturating_sub(NAMED_MAX)) {
-            (named, _) if named.is_empty() => named,
-            (named, 0) => format!("left out: {named}"),
-            (named, more) => format!("left out: {named} and {more} more"),
-        }
-    }
 }
 
 /// Whether `pattern` spells out the mount point of a disk, and names a part of it. An empty backup of a disk would push
@@ -88,10 +67,6 @@ fn fits(pattern: &str, name: &str) -> bool {
     let (rest, last) = (name.strip_prefix(pieces.next().unwrap_or_default()), pieces.next_back());
     let rest = rest.and_then(|rest| pieces.try_fold(rest, |rest, piece| Some(rest.split_once(piece)?.1)));
     rest.is_some_and(|rest| last.map_or(rest.is_empty(), |last| rest.ends_with(last)))
-}
-
-pub fn is_mostly_holes(found: &Metadata) -> bool {
-    found.is_file() && found.len() >= SPARSE_BYTES && found.blocks() * 512 <= SPARSE_DATA_MAX
 }
 
 /// Returns `path` as a pattern of restic in which no character is special but those in `special`.

@@ -145,11 +145,12 @@ pub fn run(stage: &Stage, restic: Option<&Restic>, link: &mut Link, plan: &Files
                 (None, Some(restic)) => fetch_from_backup((stage, restic), link, plan)?,
                 (None, None) => return Err(BackupError::NoRestic),
             };
-            put(&place, link, (plan, backing, &volume), &fetched)?;
+            put((&place, &real), link, (plan, backing, &volume), &fetched)?;
             notes.push(fetched.note);
         }
         // The archive is made after this check, so it has the writes to files that are closed by now.
-        notes.extend(warning_of_users(&place)?);
+        // A program that has opened one since the first check goes on with it, so that file must stay.
+        ensure_closed(&place.users_of_replaced()?)?;
         if !plan.has_in_snapshot(ARCHIVE)? {
             place.restore_modes()?;
         }
@@ -184,12 +185,10 @@ fn await_turn(pid: i32, watcher: &mut dyn Watcher) -> Result<File> {
     }
 }
 
-/// Returns a warning if programs go on with replaced files, which no snapshot can follow.
-fn warning_of_users(place: &Place) -> Result<Option<String>> {
-    let users: Vec<_> = place.users_of_replaced()?.iter().take(USERS_MAX).map(|name| format!("{name:?}")).collect();
-    let named = users.join(", ");
-    let warning = format!("replaced files are still open in {named}; restart that, or its writes to them are lost");
-    Ok((!users.is_empty()).then_some(warning))
+/// Errs if there are `users`. They would go on with replaced files, which no snapshot can follow.
+fn ensure_closed(users: &std::collections::BTreeSet<String>) -> Result<()> {
+    let named: Vec<_> = users.iter().take(USERS_MAX).map(|name| format!("{name:?}")).collect();
+    if named.is_empty() { Ok(()) } else { Err(BackupError::FilesOpen(named.join(", "))) }
 }
 
 /// Finds the place of the path in the container. Errs if it must not be written.
@@ -261,7 +260,7 @@ fn has_swapped(place: &Place, plan: &FilesPlan) -> Result<bool> {
 
 /// Replaces the files at the place, if there is space for the new ones and for an archive of the old ones.
 fn put(
-    place: &Place,
+    (place, real): (&Place, &Path),
     link: &mut Link,
     (plan, backing, volume): (&FilesPlan, Option<&Backing>, &Reserve),
     fetched: &Fetched,
@@ -276,11 +275,15 @@ fn put(
         Some(_) => place.unpack(&fetched.path, &mut within(&reserve, link))?,
         None => place.copy_in(&fetched.path, &mut within(&reserve, link))?,
     };
+    let swap = place.plan_swap(&unpacked, &fetched.excluded, &plan.to)?;
+    if plan.replaces {
+        ensure_closed(&place.users_of(&swap, real)?)?;
+    }
     if let Some(snapshot) = &plan.keeps_in {
         let prepared = prepare_snapshot(place, snapshot, volume, &fetched.excluded);
         prepared.map_err(|error| BackupError::NotKept(Box::new(error)))?;
     }
-    place.swap(&place.plan_swap(&unpacked, &fetched.excluded, &plan.to)?, plan.replaces, link)
+    place.swap(&swap, plan.replaces, link)
 }
 
 /// Returns the space that a file or folder takes.

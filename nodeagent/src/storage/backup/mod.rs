@@ -108,7 +108,6 @@ pub struct Made {
     pub added_bytes: u64,
     pub pause_ms: u64,
     pub is_smeared: bool,
-    pub left_out: String,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -172,6 +171,17 @@ pub enum BackupError {
     NoRoom(#[from] NoRoom),
     #[error("the files do not fit into {}; restore the container under another name, and copy from there", .0.display())]
     NoRoomOnNode(PathBuf),
+    #[error(
+        "sparse files have more than 1 TiB of holes, which would take hours to read; remove the largest, or leave it out \
+         with `quoratectl backup set NAME --exclude`: {0}"
+    )]
+    TooManyHoles(String),
+    #[error(
+        "a path is too long to be saved; shorten it, or leave it out with `quoratectl backup set NAME --exclude`: {0}"
+    )]
+    PathTooLong(String),
+    #[error("files there are open in {0}, whose later writes would be lost; end that, or restore with --restart")]
+    FilesOpen(String),
     #[error("nothing was changed, because the present files cannot be kept")]
     NotKept(#[source] Box<BackupError>),
     #[error("the replaced files are not in a snapshot, but in {0:?} in the container")]

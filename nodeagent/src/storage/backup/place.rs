@@ -68,6 +68,18 @@ pub enum Progress {
     Swapped,
 }
 
+/// Returns the names of the programs with an open file or a working directory for whose link in /proc and path
+/// `is_meant` holds.
+fn users(is_meant: impl Fn(&Path, &Path) -> bool) -> io::Result<BTreeSet<String>> {
+    let uses = |process: &PathBuf| {
+        let open = fs::read_dir(process.join("fd")).into_iter().flatten().flatten().map(|entry| entry.path());
+        open.chain([process.join("cwd")]).any(|link| link.read_link().is_ok_and(|path| is_meant(&link, &path)))
+    };
+    let users = fs::read_dir("/proc")?.flatten().map(|entry| entry.path()).filter(uses);
+    let names = users.filter_map(|process| fs::read(process.join("comm")).ok());
+    Ok(names.map(|name| String::from_utf8_lossy(&name).trim_end().to_owned()).collect())
+}
+
 fn is_folder(path: &Path) -> bool {
     path.symlink_metadata().is_ok_and(|found| found.is_dir())
 }
@@ -295,18 +307,25 @@ impl Place {
         found(&self.folder.join(self.aside()).join(&self.name)).map(|found| found.is_some())
     }
 
+    /// Returns the names of the programs that have a file or directory open which `swap` would replace. `real` is the
+    /// container's path of the folder.
+    pub fn users_of(&self, swap: &Swap, real: &Path) -> io::Result<BTreeSet<String>> {
+        let (top, entries) = (real.join(&self.name), BTreeSet::from_iter(swap.entries.iter().map(PathBuf::as_path)));
+        let identity = |found: io::Result<fs::Metadata>| found.ok().map(|found| (found.dev(), found.ino()));
+        users(|link, path| {
+            let Ok(below) = path.strip_prefix(&top) else { return false };
+            // Other containers have files of the same path.
+            below.ancestors().any(|entry| entries.contains(entry))
+                && identity(self.old(below).symlink_metadata())
+                    .is_some_and(|own| identity(link.metadata()) == Some(own))
+        })
+    }
+
     /// After `swap`: returns the names of the programs that have a replaced file or directory open.
     pub fn users_of_replaced(&self) -> io::Result<BTreeSet<String>> {
         let aside = self.aside();
         // The kernel shows a path as the process sees it, so only this part is known.
-        let is_replaced = |path: PathBuf| path.ancestors().any(|above| above.ends_with(&aside));
-        let uses_replaced = |process: &PathBuf| {
-            let open = fs::read_dir(process.join("fd")).into_iter().flatten().flatten().map(|entry| entry.path());
-            open.chain([process.join("cwd")]).filter_map(|link| link.read_link().ok()).any(is_replaced)
-        };
-        let users = fs::read_dir("/proc")?.flatten().map(|entry| entry.path()).filter(uses_replaced);
-        let names = users.filter_map(|process| fs::read(process.join("comm")).ok());
-        Ok(names.map(|name| String::from_utf8_lossy(&name).trim_end().to_owned()).collect())
+        users(|_, path| path.ancestors().any(|above| above.ends_with(&aside)))
     }
 
     /// After `swap`: writes the replaced files to `archive`. A program that has one of them open may still change it.

@@ -47,8 +47,8 @@ const CHANGING: Tolerated = &[
 ];
 /// The words of restic for a parent that is gone, and for one that the repository is known to lack a part of.
 const NO_PARENT: [&str; 2] = ["failed to load snapshot", "is not known; the repository could be damaged"];
-/// Maximum number of files that are left out for their holes. Each is an argument of restic.
-const SPARSE_MAX: usize = 200;
+/// restic reads holes as zeros, and any user of a container can make terabytes of them. More than this fails the backup.
+const HOLE_BYTES_MAX: u64 = 1 << 40;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SavePlan {
@@ -68,8 +68,6 @@ pub struct SavePlan {
     /// The time that the backup gets, in milliseconds since 1970; 0 for the node's.
     pub at_unix_ms: u64,
     pub excludes: Excludes,
-    /// A file that cannot be saved is named in the result. Otherwise it fails the backup.
-    pub may_leave_out: bool,
 }
 
 /// The last good backup.
@@ -91,8 +89,8 @@ struct Saving<'a> {
     parts: Vec<PathBuf>,
     /// The name of each of them in `top`.
     names: Vec<PathBuf>,
-    /// The files in `top` that are left out for their holes.
-    sparse: Vec<PathBuf>,
+    /// Bytes that earlier passes have added to the repository.
+    added_bytes: u64,
     /// Number of runs of restic so far.
     passes: Cell<u64>,
     bytes_total: u64,
@@ -103,8 +101,8 @@ struct Saving<'a> {
 pub fn run(stage: &Stage, restic: &Restic, link: &mut Link, plan: &SavePlan) -> Result<Made> {
     let (top, bytes_total) = (Path::new(stage::ROOT).join(&plan.series), plan.before.as_ref().map_or(0, |it| it.bytes));
     let parent = plan.before.as_ref().map(|it| it.id.clone());
-    let (parts, names, sparse, passes) = Default::default();
-    let made = Saving { restic, link, plan, top, parts, names, sparse, passes, bytes_total, parent }.save(stage);
+    let (parts, names, added_bytes, passes) = Default::default();
+    let made = Saving { restic, link, plan, top, parts, names, added_bytes, passes, bytes_total, parent }.save(stage);
     // NFS keeps the name of a file that is in use. The next backup removes what stays.
     let _ = rustix::mount::unmount(stage::ROOT, rustix::mount::UnmountFlags::DETACH);
     for source in plan.sources() {
@@ -213,26 +211,25 @@ impl Saving<'_> {
     }
 
     fn save_live(&mut self, views: &[View]) -> Result<Made> {
-        let mut added_bytes = 0;
         if self.survey()? {
             // On NFS a folder that the container removes meanwhile is stale.
             let tolerated = [CHANGING, &["stale file handle", "stale NFS file handle"]].concat().leak();
-            added_bytes = self.pass_unpaused(views, &[tags::DRAFT], tolerated)?.added_bytes;
+            self.added_bytes = self.pass_unpaused(views, &[tags::DRAFT], tolerated)?.added_bytes;
         }
         let (paused, pause_ms) = self.with_parent(|saving| saving.pass_paused(views))?;
         let made = match paused {
             Some(made) => made,
             None => Made { is_smeared: true, ..self.pass_unpaused(views, &[tags::BACKUP, tags::SMEARED], CHANGING)? },
         };
-        Ok(Made { pause_ms, added_bytes: made.added_bytes + added_bytes, ..made })
+        Ok(Made { pause_ms, added_bytes: made.added_bytes + self.added_bytes, ..made })
     }
 
-    /// Finds the files that are mostly holes, and notes the sizes. Returns whether more has changed since the last backup than a pause
-    /// should cover.
+    /// Notes the sizes, and errs if there are too many holes. Returns whether more has changed since the last backup than a
+    /// pause should cover.
     fn survey(&mut self) -> Result<bool> {
         let since = self.plan.before.as_ref().map_or(i64::MIN, |it| it.begun);
         let (patterns, mut bytes, mut files) = (self.plan.excludes.patterns(), 0_u64, 0);
-        let mut sizes = Sizes::default();
+        let (mut sizes, mut hole_bytes, mut sparsest) = (Sizes::default(), 0_u64, (0, PathBuf::new()));
         for (part, name) in self.parts.iter().zip(&self.names) {
             let mut taken = 0;
             for entry in changes::walk(std::slice::from_ref(part), self.link) {
@@ -242,9 +239,12 @@ impl Saving<'_> {
                     continue;
                 }
                 taken += changes::share(&found);
-                if self.plan.may_leave_out && excludes::is_mostly_holes(&found) && self.sparse.len() < SPARSE_MAX {
-                    self.sparse.push(path());
-                } else if found.is_file() && found.ctime() >= since {
+                // A file that its file system has compressed is not that much smaller.
+                if found.is_file() && found.blocks() * 512 < found.len() / 1_000 {
+                    hole_bytes = hole_bytes.saturating_add(found.len());
+                    sparsest = sparsest.max((found.len(), path()));
+                }
+                if found.is_file() && found.ctime() >= since {
                     (bytes, files) = (bytes.saturating_add(found.len()), files + 1);
                 }
             }
@@ -253,8 +253,15 @@ impl Saving<'_> {
         if !self.parts.is_empty() {
             sizes.write(&self.top)?;
         }
-        self.sparse.sort();
+        if hole_bytes > HOLE_BYTES_MAX {
+            return Err(BackupError::TooManyHoles(self.shown(&sparsest.1)));
+        }
         Ok(bytes > SMALL_BYTES || files > SMALL_FILES)
+    }
+
+    /// Returns a path of the backup for an error, as the container sees it.
+    fn shown(&self, path: &Path) -> String {
+        shortened(&format!("{:?}", self.plan.excludes.inside(path)), 200).to_string()
     }
 
     fn pass_unpaused(&mut self, views: &[View], tags: &[&str], tolerated: Tolerated) -> Result<Made> {
@@ -357,14 +364,9 @@ impl Saving<'_> {
             let time = humantime::format_rfc3339_millis(time).to_string().replace('T', " ").replace('Z', "");
             command.arg(format!("--time={time}"));
         }
-        // A restore names these. restic splits tags at commas.
-        for path in self.sparse.iter().take(excludes::NAMED_MAX).map(|it| self.plan.excludes.inside(it)) {
-            let path = shortened(&path.to_string_lossy(), 200).replace(|it: char| it == ',' || it.is_control(), "?");
-            command.arg(format!("--tag={}{path}", tags::LEFT_OUT));
-        }
-        let patterns = self.plan.excludes.patterns().into_iter().map(|it| excludes::escaped(&self.top.join(it), b"*"));
-        for pattern in patterns.chain(self.sparse.iter().map(|it| excludes::escaped(&self.top.join(it), b""))) {
-            command.arg("--exclude").arg(pattern);
+        command.args((self.added_bytes > 0).then(|| format!("--tag={}{}", tags::ADDED_BEFORE, self.added_bytes)));
+        for pattern in self.plan.excludes.patterns() {
+            command.arg("--exclude").arg(excludes::escaped(&self.top.join(pattern), b"*"));
         }
         command.arg("--exclude").arg(self.top.join(DATA).join(OWN)).arg(".").current_dir(&self.top);
         command
@@ -408,18 +410,13 @@ impl Saving<'_> {
         if ended.is_err() {
             running.end();
         }
-        let fatal = running.too_long.first().filter(|_| !self.plan.may_leave_out);
-        let ended =
-            ended.and(fatal.map_or(Ok(()), |path| Err(BackupError::Restic(format!("{path:.200}…: {TOO_LONG}")))));
+        let too_long = running.too_long.first().map(|path| self.shown(Path::new(path).trim_prefix(&self.top)));
+        let ended = ended.and(too_long.map_or(Ok(()), |path| Err(BackupError::PathTooLong(path))));
         let number = |name: &str| running.summary[name].as_u64().unwrap_or(0);
         match (running.summary["snapshot_id"].as_str(), ended) {
             (Some(id), Ok(())) => {
                 let (bytes, added_bytes) = (number("total_bytes_processed"), number("data_added_packed"));
-                let too_long = running.too_long.iter().map(Path::new);
-                let too_long = too_long.map(|it| (it.trim_prefix(&self.top).into(), "its path is too long"));
-                let sparse = self.sparse.iter().map(|it| (it.clone(), "over 8 GiB of holes, and almost no data"));
-                let left_out = self.plan.excludes.note(&sparse.chain(too_long).collect::<Vec<_>>());
-                Ok(Made { id: id.to_owned(), bytes, added_bytes, left_out, ..Made::default() })
+                Ok(Made { id: id.to_owned(), bytes, added_bytes, ..Made::default() })
             }
             (None, Ok(())) => Err(BackupError::Restic("it has reported no snapshot".to_owned())),
             (id, Err(error)) => {

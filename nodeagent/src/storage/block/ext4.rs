@@ -1,4 +1,4 @@
-//! Makes, repairs, mounts and grows ext4, with the programs of e2fsprogs where the kernel cannot. Also reads superblocks,
+//! Makes, mounts and grows ext4, with the programs of e2fsprogs where the kernel cannot. Also reads superblocks,
 //! and tells whether another machine still writes. Source: the kernel's Documentation/filesystems/ext4/super.rst.
 
 use std::fs::File;
@@ -16,18 +16,13 @@ use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen,
 };
 use rustix::process::{Signal, set_parent_process_death_signal};
-use rustix::thread::{CapabilitySet, capabilities};
 
 use crate::host::error::Step as _;
 use crate::host::programs;
-use crate::host::progress::Progress;
 use crate::storage::error::{Result, StorageError};
 
 pub const MKFS: &str = "mkfs.ext4";
 pub const FSCK: &str = "e2fsck";
-/// Blocks that a file system may leave unused at its end: a last block group is dropped unless it can hold its inode table
-/// and a copy of the group descriptors, up to 3,125 blocks.
-const REST_BLOCKS: u64 = 4_096;
 /// Features of new file systems. Without this list mke2fs takes those it knows best, and e2fsck of an older distribution
 /// refuses to check what it does not know: `orphan_file`, default since e2fsprogs 1.47, on Ubuntu 22.04 and RHEL 9.
 const FEATURES: &str = "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg,sparse_super,\
@@ -36,8 +31,6 @@ pub const BLOCK_BYTES: u64 = 4096;
 /// Blocks up to which a new file system can grow later, 8 TiB in all: mke2fs reserves room for 1,024 blocks of group
 /// descriptors at most. It refuses a limit that is not above the size of the file system.
 const GROWS_TO: u64 = (1 << 31) - 1;
-/// Exit code of e2fsck when it has repaired the file system.
-const REPAIRED: i32 = 1;
 
 const SUPERBLOCK_AT: u64 = 1024;
 const MAGIC: u16 = 0xEF53;
@@ -123,7 +116,7 @@ impl Seen {
     /// Looks at the image. Opens it anew each time, because a share shows changes by others only then.
     pub fn look(image: &Path) -> io::Result<Seen> {
         let file = super::fence::read(image)?;
-        let closed = Superblock::read(&file)?.closed;
+        let closed = Superblock::find(&file)?.is_some_and(|superblock| superblock.closed);
         let found = file.metadata()?;
         Ok(Seen { closed, changed: (found.mtime(), found.mtime_nsec()) })
     }
@@ -192,43 +185,22 @@ pub fn format(target: &Path, format: &Format) -> Result<()> {
     run(MKFS, &format.options(), target, 0)
 }
 
-/// Repairs the file system if it has errors, and makes it fill `bytes`. Returns the number of blocks for [`grow`] if that
-/// has to wait for the mount. The programs work on the device: on an image file they would write as root, whom no fence
-/// stops.
-pub fn prepare(device: &Path, superblock: &Superblock, bytes: Option<u64>, progress: &Progress) -> Result<Option<u64>> {
-    let blocks =
-        bytes.map(|bytes| bytes / superblock.block_bytes).filter(|all| *all >= superblock.blocks + REST_BLOCKS);
-    // Growing a mounted file system is safe, because of its journal, but not every agent may do it.
-    let grows_mounted = capabilities(None).is_ok_and(|own| own.effective.contains(CapabilitySet::SYS_RESOURCE));
-    let grows_now = blocks.is_some() && !grows_mounted;
-    if superblock.faulty || grows_now {
-        progress.waits_for("e2fsck, which checks a file system");
-        run(FSCK, &["-f".into(), "-p".into()], device, REPAIRED)?;
-    }
-    if superblock.faulty {
-        progress.repaired();
-    }
-    if grows_now {
-        run("resize2fs", &[], device, 0)?;
-    }
-    Ok(blocks.filter(|_| grows_mounted))
-}
-
 /// Returns the file system on `device`, mounted nowhere yet.
 pub fn mount(device: &Path, options: &[&str], attributes: MountAttrFlags) -> Result<OwnedFd> {
-    let mount = || {
-        let config = fsopen("ext4", FsOpenFlags::FSOPEN_CLOEXEC)?;
-        fsconfig_set_string(&config, "source", device)?;
-        for option in options {
-            match option.split_once('=') {
-                Some((key, value)) => fsconfig_set_string(&config, key, value)?,
-                None => fsconfig_set_flag(&config, *option)?,
-            }
+    Ok(try_mount(device, options, attributes).step("mount it (see the kernel log)")?)
+}
+
+pub(super) fn try_mount(device: &Path, options: &[&str], attributes: MountAttrFlags) -> rustix::io::Result<OwnedFd> {
+    let config = fsopen("ext4", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    fsconfig_set_string(&config, "source", device)?;
+    for option in options {
+        match option.split_once('=') {
+            Some((key, value)) => fsconfig_set_string(&config, key, value)?,
+            None => fsconfig_set_flag(&config, *option)?,
         }
-        fsconfig_create(&config)?;
-        fsmount(&config, FsMountFlags::FSMOUNT_CLOEXEC, attributes)
-    };
-    Ok(mount().step("mount it (see the kernel log)")?)
+    }
+    fsconfig_create(&config)?;
+    fsmount(&config, FsMountFlags::FSMOUNT_CLOEXEC, attributes)
 }
 
 /// Returns a path to the top of a file system that is mounted nowhere yet.
@@ -279,7 +251,7 @@ pub fn has_spare_superblock(device: &File) -> io::Result<bool> {
 }
 
 /// Runs a program of e2fsprogs on `target`. Errs if its exit code is above `fine`.
-fn run(tool: &'static str, options: &[String], target: &Path, fine: i32) -> Result<()> {
+pub(super) fn run(tool: &'static str, options: &[String], target: &Path, fine: i32) -> Result<()> {
     let mut command = Command::new(programs::find(tool).ok_or(StorageError::ToolMissing(tool))?);
     command.args(options).arg(target).stdin(Stdio::null());
     // If this process dies, the program must not go on with an image that another node may have by then.

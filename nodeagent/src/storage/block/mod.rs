@@ -3,7 +3,7 @@
 //! may be killed at any time: a file system that is mounted nowhere yet goes with it.
 //!
 //! A source is an `image` file behind a `loop_device`, with a `fence` against late writes, or a whole `device`, which is
-//! reserved on each of its `paths`, also on those that the `registrar` finds later. `ext4` is written once for both. A
+//! reserved on each of its `paths`, also on those that the `registrar` finds later. `ext4` and its `repair` are written once for both. A
 //! `hold` lets any agent release the device, and `watch` notices a file system that has failed. The LUN of a storage
 //! uses the same commands for its keys, and reads them back with `registrations`.
 
@@ -16,6 +16,7 @@ pub(super) mod paths;
 pub(super) mod registrations;
 pub mod registrar;
 pub(super) mod ext4;
+pub(super) mod repair;
 pub(super) mod hold;
 pub mod watch;
 
@@ -65,6 +66,18 @@ pub enum Access {
     Write,
     /// The file system is made if it is missing.
     Create,
+    /// The file system must be there, and gets every repair that e2fsck offers.
+    Repair,
+}
+
+impl From<cluster::VolumeAccess> for Access {
+    fn from(access: cluster::VolumeAccess) -> Access {
+        match access {
+            cluster::VolumeAccess::Create | cluster::VolumeAccess::Seed => Access::Create,
+            cluster::VolumeAccess::Open => Access::Write,
+            cluster::VolumeAccess::Repair => Access::Repair,
+        }
+    }
 }
 
 pub struct Order<'a> {
@@ -151,10 +164,14 @@ fn take_device(order: &Order<'_>, path: &Path, keys: &Range<u64>, uuid: u128) ->
 }
 
 fn mount_taken(order: &Order<'_>, taken: &Taken<'_>) -> Result<OwnedFd> {
-    let superblock = Superblock::find(&taken.file)?.ok_or(StorageError::NoFileSystem)?;
+    let superblock = Superblock::find(&taken.file)?;
+    // An image has had a file system from its beginning, but a whole device may never have had one.
+    if superblock.is_none() && (taken.image.is_none() || order.access == Access::Read) {
+        return Err(StorageError::NoFileSystem);
+    }
     if order.access == Access::Read {
         // Without its journal a file system is complete only after a clean unmount.
-        return if superblock.closed {
+        return if superblock.is_some_and(|superblock| superblock.closed) {
             ext4::mount(&taken.path, READ_ONLY, order.attributes)
         } else {
             Err(StorageError::NotClosed)
@@ -162,8 +179,8 @@ fn mount_taken(order: &Order<'_>, taken: &Taken<'_>) -> Result<OwnedFd> {
     }
     // The file system on a whole device may be the operator's, so it keeps its size.
     let bytes = taken.image.map(|_| taken.file.metadata()).transpose()?.map(|file| file.len());
-    let growth = match (ext4::prepare(&taken.path, &superblock, bytes, order.progress), taken.image) {
-        (failed @ Err(StorageError::Tool { tool: ext4::FSCK, .. }), Some(image)) if image.protected => {
+    let growth = match (repair::prepare(&taken.path, order.access, bytes, order.progress), taken.image) {
+        (failed @ Err(StorageError::Damaged(_)), Some(image)) if image.protected => {
             let file = image.file.display();
             failed.step(format_args!("if no other node has it mounted, run `tune2fs -f -E clear_mmp {file}`"))?
         }
@@ -177,7 +194,7 @@ fn mount_taken(order: &Order<'_>, taken: &Taken<'_>) -> Result<OwnedFd> {
         }
         None => ON_DEVICE,
     };
-    let tree = ext4::mount(&taken.path, options, order.attributes)?;
+    let tree = repair::mount(&taken.path, options, order.attributes)?;
     Watched::note(order.watched, &taken.path, taken.image, order.progress)?;
     if let Some(blocks) = growth {
         ext4::grow(&tree, blocks).step("grow its file system")?;

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use cluster::agent::{AreaJob, JobOrder};
+use cluster::agent::{AreaJob, AreaOperation, JobOrder};
 use cluster::{AreaMethod, ContainerId, DiskId, LateWrites, Storage, VolumeId};
 use guard::containment::Writes;
 use proto::wire::{AreaFound, OrphansFound};
@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use self::mounts::{Key, Want};
 pub(super) use self::rbd::Rbd;
 use super::backup;
-use super::block::{Source, image};
+use super::block::{Access, Source, image};
 use super::claims::Claim;
 use super::disks::program::Operation;
 use super::driver::{Health, StorageDriver, Storages, VolumeSpec, template_folder};
@@ -149,12 +149,15 @@ impl Devices {
 
     fn attach(&self, key: &Key, want: &Want<'_>) -> Result<Folder> {
         let top = self.storages.mounts.attach(&self.storages, &self.storage, key, want);
+        if let Err(missing @ StorageError::VolumeMissing(_)) = top {
+            return Err(missing);
+        }
         Ok(self.folder_at(&top.step(format_args!("storage {}", self.storage.name))?))
     }
 
-    fn hold(&self, claim: &Claim, needs_room: bool) -> Result<Folder> {
+    fn hold(&self, claim: &Claim, access: Access, needs_room: bool) -> Result<Folder> {
         let user = leaf(claim.container, claim.epoch);
-        let want = Want { user: &user, turn: Some(turn_of(claim.epoch.0)), bytes: 0, needs_room };
+        let want = Want { user: &user, turn: Some(turn_of(claim.epoch.0)), bytes: 0, needs_room, access };
         self.attach(&self.key(claim.container, false), &want)
     }
 
@@ -196,13 +199,16 @@ impl StorageDriver for Devices {
     }
 
     fn take(&self, claim: &Claim, spec: &VolumeSpec) -> Result<Volume> {
-        let mut volume = self.hold(claim, false)?.take(claim, spec)?;
+        let mut volume = self.hold(claim, spec.access.into(), false)?.take(claim, spec)?;
         volume.writes = Writes::Fenced;
         Ok(volume)
     }
 
     fn take_for_job(&self, claim: &Claim, spec: &VolumeSpec, job: &AreaJob) -> Result<(jobs::JobPlan, Writes)> {
-        let (plan, _) = self.hold(claim, true)?.take_for_job(claim, spec, job)?;
+        // A restore from a backup needs none of the old files.
+        let is_retrieve = matches!(job.operation, AreaOperation::Retrieve { .. });
+        let access = if is_retrieve { Access::Create } else { spec.access.into() };
+        let (plan, _) = self.hold(claim, access, true)?.take_for_job(claim, spec, job)?;
         let user = leaf(claim.container, claim.epoch);
         let source = job.source.as_ref().map(|loan| self.storages.mounts.lend(&self.storages, loan, &user, false));
         let (templates, room) = (template_folder(&self.storage).into(), self.room(claim.container.into()));
@@ -224,6 +230,10 @@ impl StorageDriver for Devices {
     fn source(&self, container: ContainerId) -> Result<(backup::Source, PathBuf)> {
         let (source, snapshots) = self.inside(container)?.source(container)?;
         Ok((backup::Source { layered: self.storages.mounts.layered(&self.key(container, false)), ..source }, snapshots))
+    }
+
+    fn check_volume(&self, container: ContainerId, spec: &VolumeSpec) -> Result<()> {
+        self.inside(container)?.check_volume(container, spec)
     }
 
     fn disk_source(&self, disk: DiskId) -> Result<backup::Source> {
@@ -248,14 +258,14 @@ impl StorageDriver for Devices {
     }
 
     fn take_disk(&self, user: &str, disk: DiskId, bytes: u64, claim: Option<&Claim>) -> Result<(Source, Writes)> {
-        let want =
-            Want { user, turn: Some(claim.map_or(0, |claim| turn_of(claim.epoch.0))), bytes: 0, needs_room: false };
+        let turn = Some(claim.map_or(0, |claim| turn_of(claim.epoch.0)));
+        let want = Want { user, turn, bytes: 0, needs_room: false, access: Access::Create };
         let (source, _) = self.attach(&self.key(disk, claim.is_none()), &want)?.take_disk(user, disk, bytes, claim)?;
         Ok((source, Writes::Fenced))
     }
 
     fn take_disk_for_job(&self, user: &str, disk: DiskId, job: JobOrder, claim: Option<&Claim>) -> Result<Operation> {
-        let want = Want { user, turn: Some(turn_of(job.number)), bytes: 0, needs_room: true };
+        let want = Want { user, turn: Some(turn_of(job.number)), bytes: 0, needs_room: true, access: Access::Create };
         let mut operation = self.attach(&self.key(disk, false), &want)?.take_disk_for_job(user, disk, job, claim)?;
         if let Operation::Job { room, .. } = &mut operation {
             *room = self.room(disk.into());

@@ -26,7 +26,7 @@ use crate::host::progress::Progress;
 use crate::storage::block::ext4::{self, BLOCK_BYTES, Format, Superblock};
 use crate::storage::block::image::WRITTEN_WITHIN;
 use crate::storage::block::watch::{self, WATCHED, Watched};
-use crate::storage::block::{device, fence};
+use crate::storage::block::{Access, device, fence, repair};
 use crate::storage::driver::{Storages, template_folder};
 use crate::storage::error::{Result, StorageError};
 use crate::storage::folder::layout::Layout;
@@ -64,6 +64,8 @@ pub struct Want<'a> {
     pub bytes: u64,
     /// It waits until the file system has grown.
     pub needs_room: bool,
+    /// Whether a file system may be made or must be repaired, if the volume is not mounted yet.
+    pub access: Access,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -238,7 +240,8 @@ impl Mounts {
     /// Mounts a volume for a workload, or for this agent if that is all that `user` names. Returns the mount point.
     pub fn lend(&self, storages: &Storages, loan: &Loan, user: &str, needs_room: bool) -> Result<PathBuf> {
         let key = Key { storage: loan.storage.name.clone(), volume: loan.volume, is_read_only: false };
-        let want = Want { user, turn: loan.after.map(|number| turn_of(number) + 1), bytes: loan.bytes, needs_room };
+        let turn = loan.after.map(|number| turn_of(number) + 1);
+        let want = Want { user, turn, bytes: loan.bytes, needs_room, access: Access::Create };
         Ok(self.attach(storages, &loan.storage, &key, &want).step(format_args!("storage {}", key.storage))?)
     }
 
@@ -312,7 +315,7 @@ impl Mounts {
             let mut note = Note { storage: storage.clone(), volume: key.volume, opened, bytes: 0, layer: None };
             // Without a note, nothing else would give the device back.
             write_note(&mount, &note).inspect_err(|_| drop(engine.close(key.volume, &note.opened)))?;
-            mount_device(&mount, &mut note, key.is_read_only, progress)?;
+            mount_device(&mount, &mut note, if key.is_read_only { Access::Read } else { want.access }, progress)?;
             write_note(&mount, &note)?;
             // From here on the layer is measured, which also counts the requests that a frozen device keeps out.
             self.gauges.forget(&mount);
@@ -535,7 +538,8 @@ impl Mounts {
 }
 
 /// Mounts the file system of the note's device at the mount point in `mount`, and completes the note. Makes it on a new device.
-fn mount_device(mount: &Path, note: &mut Note, is_read_only: bool, progress: &Progress) -> Result<()> {
+fn mount_device(mount: &Path, note: &mut Note, access: Access, progress: &Progress) -> Result<()> {
+    let is_read_only = access == Access::Read;
     if !is_read_only {
         let warn = |error: &std::io::Error| tracing::warn!(%error, "the device mapper fails, so backups of this volume pause longer");
         note.layer = layer::add(&note.opened.device).inspect_err(warn).ok();
@@ -549,18 +553,15 @@ fn mount_device(mount: &Path, note: &mut Note, is_read_only: bool, progress: &Pr
     let (file, bytes) = (fence::read(device)?, size_of(device));
     // On a LUN a new volume has the blocks of earlier ones, so its engine has formatted it.
     let began_as_zeros = !note.storage.kind.is_san();
-    if !is_read_only && Superblock::find(&file)?.is_none() {
-        if !began_as_zeros || ext4::has_spare_superblock(&file)? {
-            return Err(StorageError::SuperblockDamaged);
-        }
+    let superblock = Superblock::find(&file)?;
+    if superblock.is_none() && access == Access::Create && began_as_zeros && !ext4::has_spare_superblock(&file)? {
         ext4::format(device, &Format { grows_from: Some(bytes), is_zeroed: true, ..Format::default() })?;
     }
-    let superblock = Superblock::find(&file)?.ok_or(StorageError::NoFileSystem)?;
     let growth = match is_read_only {
         // A backup may have it open for a while.
-        true if !superblock.closed => return Err(StorageError::NotClosed),
+        true if !superblock.ok_or(StorageError::NoFileSystem)?.closed => return Err(StorageError::NotClosed),
         true => None,
-        false => ext4::prepare(device, &superblock, Some(bytes), progress)?,
+        false => repair::prepare(device, access, Some(bytes), progress)?,
     };
     let mut options = if is_read_only { READING } else { WRITING }.to_vec();
     if began_as_zeros && !is_read_only {
@@ -573,7 +574,7 @@ fn mount_device(mount: &Path, note: &mut Note, is_read_only: bool, progress: &Pr
         // Removed files give their room back. On a device that writes through, each would cost a flush.
         options.push("discard");
     }
-    let tree = ext4::mount(device, &options, MountAttrFlags::empty())?;
+    let tree = repair::mount(device, &options, MountAttrFlags::empty())?;
     if note.storage.kind.is_mirror() {
         // A copy writes data through, but not the ranges that it is told to zero.
         ext4::tune(device, "extent_max_zeroout_kb", 0).step("set up its file system")?;

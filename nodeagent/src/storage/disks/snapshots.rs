@@ -2,7 +2,8 @@
 //! may be killed at any time.
 
 use std::fs::{self, File};
-use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::io;
+use std::os::unix::fs::FileExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -76,11 +77,14 @@ fn copy_beside(from: &Path, to: &Path, is_written_to: bool, room: &Room) -> Resu
 }
 
 /// Copies everything but the holes.
-fn copy_data(mut source: &File, mut target: &File, reserve: &Reserve) -> io::Result<()> {
+fn copy_data(source: &File, target: &File, reserve: &Reserve) -> io::Result<()> {
     /// Bytes between two looks at the free space.
     const PIECE_BYTES: u64 = 8 << 20;
+    /// Smallest run of zeros that becomes a hole, and the size of a write.
+    const HOLE_BYTES: usize = 256 << 10;
+    static ZEROS: [u8; HOLE_BYTES] = [0; HOLE_BYTES];
     target.set_len(source.metadata()?.len())?;
-    let mut end = 0;
+    let (mut end, mut piece) = (0, Vec::new());
     loop {
         let start = match seek(source, Sparse::Data(end)) {
             Err(Errno::NXIO) => return Ok(()),
@@ -88,10 +92,14 @@ fn copy_data(mut source: &File, mut target: &File, reserve: &Reserve) -> io::Res
         };
         end = seek(source, Sparse::Hole(start))?.min(start + PIECE_BYTES);
         reserve.check().map_err(io::Error::other)?;
-        source.seek(SeekFrom::Start(start))?;
-        target.seek(SeekFrom::Start(start))?;
-        // Each read goes to the server if the kernel cannot copy by itself.
-        io::copy(&mut io::BufReader::with_capacity(1 << 20, source.take(end - start)), &mut target)?;
+        piece.resize((end - start) as usize, 0);
+        source.read_exact_at(&mut piece, start)?;
+        // NFS before 4.2 does not say where the holes are.
+        for (offset, block) in (start..).step_by(HOLE_BYTES).zip(piece.chunks(HOLE_BYTES)) {
+            if *block != ZEROS[..block.len()] {
+                target.write_all_at(block, offset)?;
+            }
+        }
     }
 }
 
@@ -106,7 +114,6 @@ pub fn tidy(image: &Path, keep: &[u64]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::FileExt as _;
 
     use super::*;
 

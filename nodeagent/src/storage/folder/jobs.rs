@@ -388,7 +388,8 @@ fn copy(from: &Path, to: &Path, room: &Room) -> Result<u64, AreaError> {
     a_folder(from)?;
     remove(to)?;
     let mut command = Command::new("cp");
-    command.args(["-a", "--reflink=auto", "--no-target-directory", "--"]).args([from, to]);
+    // NFS before 4.2 does not say where the holes are, so a copy would take the whole size of an image.
+    command.args(["-a", "--reflink=auto", "--sparse=always", "--no-target-directory", "--"]).args([from, to]);
     at_rest(from, |bytes| {
         let reserve = match room.admit(to, bytes) {
             Err(_) if same_device(from, to) && has_reflinks(to) => room.admit(to, 0),

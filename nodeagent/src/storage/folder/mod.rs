@@ -1,12 +1,13 @@
 //! The driver of storages that are a folder at the same path on every node: the kinds directory, local and loop.
 //!
 //! `layout` knows the paths, `marks` tells the storage from the folder that it is mounted on, `check` probes it with
-//! `copy_method` and `late_writes`, `jobs` copies volumes, `orphans` removes those of deleted containers,
-//! `adoption` finds those of other clusters, and `neighbours` the clusters that use it too.
+//! `copy_method` and `late_writes`, `presence` notices a missing volume, `jobs` copies volumes, `orphans` removes those
+//! of deleted containers, `adoption` finds those of other clusters, and `neighbours` the clusters that use it too.
 
 pub(super) mod layout;
 mod marks;
 mod check;
+mod presence;
 mod copy_method;
 pub(super) mod late_writes;
 pub mod jobs;
@@ -19,7 +20,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cluster::agent::{AreaJob, JobOrder};
+use cluster::agent::{AreaJob, AreaOperation, JobOrder};
 use cluster::{AreaMethod, ContainerId, DiskId, Epoch, LateWrites, Name, Storage};
 use guard::containment::Writes;
 use proto::wire::{AreaFound, OrphansFound};
@@ -173,16 +174,27 @@ impl StorageDriver for Folder {
     }
 
     fn take(&self, claim: &Claim, spec: &VolumeSpec) -> Result<Volume> {
+        self.require_volume(claim.container, spec)?;
         let area = self.claim(claim)?;
+        if spec.access.may_create() {
+            presence::accept_placeholder(&area).step(format_args!("write to {}", area.display()))?;
+        }
         self.layout.withdraw_incoming(claim.container)?;
         let (image, writes) = match self.image_of(&area, spec)?.filter(|_| !spec.is_unmounted) {
             Some(image) => self.fenced(image, claim.epoch, &area).map(|(image, writes)| (Some(image), writes))?,
             None => (None, self.writes_to_files()),
         };
-        Ok(Volume::new(area, image, writes))
+        Ok(Volume::new(area, image, writes, spec.access))
     }
 
     fn take_for_job(&self, claim: &Claim, spec: &VolumeSpec, job: &AreaJob) -> Result<(jobs::JobPlan, Writes)> {
+        // A restore is a way back from a missing volume.
+        if !matches!(job.operation, AreaOperation::Fill { .. } | AreaOperation::Retrieve { .. }) {
+            self.require_volume(claim.container, spec)?;
+        } else if self.missing_part(claim.container, spec)? == Some(self.layout.area(claim.container)) {
+            let area = self.layout.prepare(claim.container)?;
+            presence::mark_placeholder(&area).step(format_args!("write to {}", area.display()))?;
+        }
         let area = self.claim(claim)?;
         Ok((jobs::JobPlan::new(self, &area, claim, spec, job)?, self.writes_to_files()))
     }
@@ -212,6 +224,10 @@ impl StorageDriver for Folder {
             backup::Source { folder, image, scratch, protected, ..Default::default() },
             self.layout.snapshots(container),
         ))
+    }
+
+    fn check_volume(&self, container: ContainerId, spec: &VolumeSpec) -> Result<()> {
+        self.require_volume(container, spec)
     }
 
     fn disk_source(&self, disk: DiskId) -> Result<backup::Source> {

@@ -29,6 +29,12 @@ pub fn look(place: &TemplatePlace) -> TemplateFound {
     }
 }
 
+/// Whether the copy of `template` on the storage at `folder` has failed its last verification.
+pub fn is_damaged(folder: &Path, template: &cluster::Template) -> bool {
+    let digest = template.digest.parse::<Digest>().ok().filter(|_| template.is_imported());
+    digest.is_some_and(|digest| matches!(template::look(folder, &digest), Err(ImportError::TemplateDamaged { .. })))
+}
+
 /// As [`look`], and tells whether the copy lacks a server for SSH.
 pub fn survey(place: &TemplatePlace) -> TemplateFound {
     let found = look(place);

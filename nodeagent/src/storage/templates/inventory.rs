@@ -1,9 +1,9 @@
 //! Inventory of the templates on the storages that this node sees, for starting containers.
-//! In: results of the last look, copies found damaged, and word that a template was added or removed. Out: the
+//! In: results of the last look, and word that a template was added or removed. Out: the
 //! storage on which a layer can be had.
 //! Absent: the looking itself, and which templates should exist; see `host_checks`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -28,8 +28,6 @@ struct Inner {
 struct Known {
     /// Folder of each storage, and the intact templates there.
     whole: BTreeMap<Name, (PathBuf, Arc<[Name]>)>,
-    /// Folder of the storage and digest of each copy that failed a check, until another check succeeds.
-    damaged: BTreeSet<(PathBuf, Box<str>)>,
 }
 
 impl TemplateInventory {
@@ -48,11 +46,12 @@ impl TemplateInventory {
             return Ok(PathBuf::from("/"));
         }
         let own = template_folder(storage);
-        let here = Layout::new(own).template(&template.path);
-        if here.is_ok() && !self.is_damaged(own, &template.digest) {
-            return Ok(here?);
-        }
-        Ok(self.elsewhere(own, template).map_or(here, |other| Layout::new(other).template(&template.path))?)
+        // The last look may be older than the last verification.
+        let sound_copy = |folder: &Path| match super::copies::is_damaged(folder, template) {
+            true => Err(StorageError::TemplateDamaged(template.name.clone())),
+            false => Ok(Layout::new(folder).template(&template.path)?),
+        };
+        sound_copy(own).or_else(|error| self.elsewhere(own, template).map_or(Err(error), |other| sound_copy(&other)))
     }
 
     /// Finds another storage that has an imported template. `own` is the storage on which it is missing or damaged.
@@ -66,23 +65,7 @@ impl TemplateInventory {
         known.whole.values().find(has_it).map(|(folder, _)| folder.clone())
     }
 
-    pub fn is_damaged(&self, folder: &Path, digest: &str) -> bool {
-        self.known().damaged.contains(&(folder.to_owned(), digest.into()))
-    }
-
-    /// Records the result of reading a whole copy.
-    pub fn was_read(&self, folder: &Path, digest: &str, is_whole: bool) {
-        let copy = (folder.to_owned(), digest.into());
-        let changed = match is_whole {
-            true => self.known().damaged.remove(&copy),
-            false => self.known().damaged.insert(copy),
-        };
-        if changed {
-            self.changed();
-        }
-    }
-
-    /// Reports that a template was added or removed, so that the last look may be outdated.
+    /// Reports that a template was added, removed or verified, so that the last look may be outdated.
     pub fn changed(&self) {
         self.0.stale.notify_one();
     }

@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 
+use cluster::VolumeAccess;
 use rustix::fs::CWD;
 use rustix::mount::{MountAttrFlags, MoveMountFlags, move_mount};
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,9 @@ use crate::storage::error::Result;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct AttachPlan {
     pub image: Image,
+    /// An agent of 0.6.0 runs this program until it is restarted, and sends none.
+    #[serde(default)]
+    pub access: VolumeAccess,
     pub target: PathBuf,
     /// The file for [`Watched`](block::watch::Watched).
     pub watched: PathBuf,
@@ -25,11 +29,17 @@ pub struct AttachPlan {
 }
 
 pub fn run(plan: &AttachPlan) -> Result<()> {
-    let AttachPlan { image, target, watched, progress } = plan;
+    let AttachPlan { image, access, target, watched, progress } = plan;
     make_folder(target, 0o700).step(format_args!("create {}", target.display()))?;
     let (source, attributes) = (&Source::Image(image.clone()), MountAttrFlags::empty());
-    let tree =
-        block::mount(&block::Order { source, access: Access::Create, attributes, hold: None, watched, progress })?;
+    let tree = block::mount(&block::Order {
+        source,
+        access: Access::from(*access),
+        attributes,
+        hold: None,
+        watched,
+        progress,
+    })?;
     for folder in [DATA, UPPER, WORK] {
         make_folder(&ext4::top_of(&tree).join(folder), 0o755)
             .step(format_args!("create {folder} in {}", image.file.display()))?;
@@ -62,7 +72,7 @@ mod tests {
 
     fn plan(image: Image, target: PathBuf) -> AttachPlan {
         let (watched, progress) = (image.claimed.join(watch::WATCHED), Progress::of_area(&image.claimed, "c1-1"));
-        AttachPlan { image, target, watched, progress }
+        AttachPlan { image, access: VolumeAccess::Create, target, watched, progress }
     }
 
     impl Fixture {
@@ -123,8 +133,7 @@ mod tests {
             let plan = fixture.plan("area", 64 << 20);
             run(&plan).expect("made and mounted");
             assert_eq!(watch::fault(&plan.watched), None);
-            let device =
-                loop_device::holder_of(&real(&plan.image.file).expect("a path")).expect("a look").expect("mounted");
+            let device = device_of(&plan);
             let trigger = Path::new("/sys/fs/ext4").join(device.file_name().expect("a name")).join("trigger_fs_error");
             fs::write(trigger, "a test").expect("an error");
             assert!(watch::fault(&plan.watched).is_some_and(|fault| fault.contains("has failed")));
@@ -134,6 +143,87 @@ mod tests {
             let findings = crate::host::progress::findings(&plan.image.claimed);
             assert_eq!(findings.values().map(|it| &*it.repaired).collect::<Vec<_>>(), ["its file system"]);
             fixture.unmount();
+        });
+    }
+
+    fn device_of(plan: &AttachPlan) -> PathBuf {
+        loop_device::holder_of(&real(&plan.image.file).expect("a path")).expect("a look").expect("mounted")
+    }
+
+    #[test]
+    fn synced_files_outlast_starts_on_a_full_storage() {
+        apart(|fixture| {
+            let share = fixture.folder.path().join("share");
+            fs::create_dir(&share).expect("folder");
+            rustix::mount::mount("tmpfs", &share, "tmpfs", rustix::mount::MountFlags::empty(), c"size=48m")
+                .expect("a small storage");
+            let plan = fixture.plan("share", 64 << 20);
+            run(&plan).expect("made and mounted");
+            let boxes = ["one", "two", "three"].map(|name| fixture.file().with_file_name(name));
+            for folder in &boxes {
+                fs::write(folder.with_extension("mail"), "kept").expect("write");
+            }
+            rustix::fs::syncfs(File::open(&plan.target).expect("its top")).expect("sync");
+            // The journal has its blocks, as after some use.
+            let allocate = rustix::fs::FallocateFlags::empty();
+            let image = File::options().write(true).open(&plan.image.file).expect("the image");
+            let journal =
+                std::process::Command::new("debugfs").args(["-R", "blocks <8>"]).arg(&plan.image.file).output();
+            for block in String::from_utf8(journal.expect("debugfs runs").stdout).expect("text").split_whitespace() {
+                rustix::fs::fallocate(&image, allocate, block.parse::<u64>().expect("a block") * 4096, 4096)
+                    .expect("room");
+            }
+            drop(image);
+            fs::write(share.join("ballast"), vec![1; 48 << 20]).expect_err("it fills the storage");
+            for folder in &boxes {
+                fs::create_dir(folder).expect("only the journal is written");
+                fs::rename(folder.with_extension("mail"), folder.join("mail")).expect("rename");
+                File::open(folder).and_then(|folder| folder.sync_all()).expect("sync");
+            }
+            let errors = Path::new("/sys/fs/ext4").join(device_of(&plan).file_name().expect("a name"));
+            fs::write(errors.join("trigger_fs_error"), "a test").expect("an error");
+            fixture.unmount();
+
+            for access in [VolumeAccess::Open, VolumeAccess::Repair, VolumeAccess::Open] {
+                let refused = run(&AttachPlan { access, ..plan.clone() }).expect_err("no repair runs");
+                assert!(crate::chain(&refused).contains("takes no writes"), "{refused:?}");
+            }
+            fs::remove_file(share.join("ballast")).expect("room");
+            run(&plan).expect("repaired and mounted");
+            for folder in &boxes {
+                assert_eq!(fs::read_to_string(folder.join("mail")).expect("read"), "kept");
+            }
+            fixture.unmount();
+            await_unused(&real(&plan.image.file).expect("a path"), WRITTEN_WITHIN).expect("let go of");
+            unmount_when_idle(&share);
+        });
+    }
+
+    #[test]
+    fn volume_that_does_not_mount_names_its_repair_which_keeps_the_files() {
+        apart(|fixture| {
+            let damages: [&[&str]; 3] =
+                [&["ssv state 2", "unlink /data/other"], &["zap_block 1"], &["zap_block -o 1024 -l 1024 0"]];
+            for (number, damage) in damages.into_iter().enumerate() {
+                let plan = fixture.plan(&format!("area-{number}"), 256 << 20);
+                run(&plan).expect("made and mounted");
+                fs::write(fixture.file(), "kept").expect("write");
+                fs::write(fixture.file().with_file_name("other"), "orphan").expect("write");
+                fixture.unmount();
+                await_unused(&real(&plan.image.file).expect("a path"), WRITTEN_WITHIN).expect("let go of");
+                for request in damage {
+                    let debugfs = std::process::Command::new("debugfs")
+                        .args(["-w", "-R", request])
+                        .arg(&plan.image.file)
+                        .output();
+                    assert!(debugfs.expect("debugfs runs").status.success());
+                }
+                let refused = run(&AttachPlan { access: VolumeAccess::Open, ..plan.clone() }).expect_err("damaged");
+                assert!(crate::chain(&refused).contains("--repair"), "{damage:?}: {refused:?}");
+                run(&AttachPlan { access: VolumeAccess::Repair, ..plan }).expect("repaired and mounted");
+                assert_eq!(fs::read_to_string(fixture.file()).expect("read"), "kept");
+                fixture.unmount();
+            }
         });
     }
 

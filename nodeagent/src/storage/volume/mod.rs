@@ -1,11 +1,12 @@
 //! The volume of a container, and the mounts that the runtime gets from it. Everything is mounted in
 //! the mount namespace of a starter only.
 //!
-//! `attach` mounts a volume that is a block device. `overlay` lays the container's changes over its templates, and
+//! `attach` mounts a volume that is a block device, and `seed` fills a blank one. `overlay` lays the container's changes over its templates, and
 //! `shifted` does so for a container with users of its own, with `hard_links`. `mount_points` names and removes all those
 //! mounts. `last_start` and `logs` are the agent's files in a volume, and `usage` measures it.
 
 pub mod attach;
+mod seed;
 mod overlay;
 pub mod shifted;
 pub(super) mod hard_links;
@@ -18,6 +19,7 @@ pub mod usage;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cluster::VolumeAccess;
 use guard::containment::Writes;
 use guard::starter::{Client, Label};
 
@@ -47,6 +49,7 @@ pub struct Volume {
     folder: PathBuf,
     image: Option<Image>,
     pub writes: Writes,
+    access: VolumeAccess,
 }
 
 /// The mounts that a runtime gets, as paths in its starter.
@@ -75,13 +78,13 @@ pub struct Starter<'a> {
 }
 
 impl Volume {
-    pub(super) fn new(folder: PathBuf, image: Option<Image>, writes: Writes) -> Volume {
-        Volume { folder, image, writes }
+    pub(super) fn new(folder: PathBuf, image: Option<Image>, writes: Writes, access: VolumeAccess) -> Volume {
+        Volume { folder, image, writes, access }
     }
 
     /// Returns a volume that is nothing but a folder, such as that of a job on this node.
     pub fn of_folder(folder: impl Into<PathBuf>) -> Volume {
-        Volume::new(folder.into(), None, Writes::Unfenced)
+        Volume::new(folder.into(), None, Writes::Unfenced, VolumeAccess::Create)
     }
 
     /// Returns the folder in which a container works whose runtime mounts nothing.
@@ -118,7 +121,7 @@ impl Volume {
     /// Mounts the volume, and a root file system of `layers` with the container's changes. `layers` as in
     /// [`TemplateInventory::layers`](super::templates::inventory::TemplateInventory::layers).
     pub fn mount(&self, starter: &mut Starter<'_>, layers: &[PathBuf]) -> Result<Mounts> {
-        let top = self.attach(starter)?;
+        let top = self.attach_and_seed(starter, layers)?;
         let root = overlay::mount_root(starter, &self.notes(), top.as_deref(), layers)?;
         Ok(Mounts { root, data: top.map_or_else(|| self.folder.clone(), |top| top.join(DATA)), notes: self.notes() })
     }
@@ -147,7 +150,16 @@ impl Volume {
         }
     }
 
-    /// Mounts the file system of a volume that has one of its own, and returns its top. Creates it if it is missing.
+    fn attach_and_seed(&self, starter: &mut Starter<'_>, layers: &[PathBuf]) -> Result<Option<PathBuf>> {
+        let top = self.attach(starter)?;
+        if self.access == VolumeAccess::Seed {
+            let data = top.as_ref().map_or_else(|| self.folder.clone(), |top| top.join(DATA));
+            seed::seed(starter, layers, &data, &self.notes())?;
+        }
+        Ok(top)
+    }
+
+    /// Mounts the file system of a volume that has one of its own, and returns its top.
     fn attach(&self, starter: &mut Starter<'_>) -> Result<Option<PathBuf>> {
         let Starter { workload, label, agent, run_dir, bundle, log, .. } = *starter;
         let doing = "mount the volume of";
@@ -170,6 +182,12 @@ impl Volume {
         let Some(image) = self.image.clone() else { return Ok(None) };
         image::note_holder(run_dir, leaf, &image).step("create a link to its image")?;
         let (target, watched) = (mount_points::image(bundle), bundle.join(watch::WATCHED));
-        Ok(Some(attach::AttachPlan { image, target, watched, progress: Progress::of_area(run_dir, leaf) }))
+        Ok(Some(attach::AttachPlan {
+            image,
+            access: self.access,
+            target,
+            watched,
+            progress: Progress::of_area(run_dir, leaf),
+        }))
     }
 }

@@ -55,7 +55,8 @@ impl Volume {
         layers: &[PathBuf],
         is_system: bool,
     ) -> Result<(IdmapPlan, Mounts)> {
-        let (top, own, folder) = (self.attach(starter)?, self.notes(), mount_points::shifted(starter.bundle));
+        let (top, own, folder) =
+            (self.attach_and_seed(starter, layers)?, self.notes(), mount_points::shifted(starter.bundle));
         let make =
             |folder: PathBuf, mode| make_folder(&folder, mode).map_err(DriverError::io("create directory", &folder));
         // Other users who go through these folders find them empty.

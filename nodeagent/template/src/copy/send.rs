@@ -35,15 +35,23 @@ pub fn send(source: &Path, hidden: &[&Path], out: impl Write) -> io::Result<Left
 
 #[derive(Default)]
 pub struct LeftOut {
-    /// Sockets, pipes and devices.
+    /// Pipes and devices. A socket is no loss, because its program makes a new one.
     special: Vec<PathBuf>,
     /// Files that were sent without their capabilities.
     capable: Vec<PathBuf>,
 }
 
 impl LeftOut {
+    /// Errs with the first of them.
+    pub fn ensure_none(&self, keeps_owners: bool) -> io::Result<()> {
+        let mut notes = self.notes(keeps_owners);
+        let Some(first) = notes.next() else { return Ok(()) };
+        let more = Some(notes.count()).filter(|more| *more > 0).map(|more| format!(", and so for {more} more"));
+        Err(io::Error::other(format!("the rest is copied, but {first}{}", more.unwrap_or_default())))
+    }
+
     /// Returns a line for each. Only a copy that `keeps_owners` is expected to keep rights.
-    pub fn notes(&self, keeps_owners: bool) -> impl Iterator<Item = String> {
+    pub(super) fn notes(&self, keeps_owners: bool) -> impl Iterator<Item = String> {
         let special = |it: &PathBuf| format!("{} is left out: it is not a file, directory or link", it.display());
         let capable = |it: &PathBuf| format!("{} is copied without its capabilities; `setcap` sets them", it.display());
         self.special.iter().map(special).chain(self.capable.iter().filter(move |_| keeps_owners).map(capable))
@@ -113,7 +121,7 @@ impl<W: Write> Sender<W> {
             self.archive.append_link(&mut header_of(&found), name, fs::read_link(path)?)?;
         } else if found.is_file() {
             self.add_file(path, name)?;
-        } else {
+        } else if !std::os::unix::fs::FileTypeExt::is_socket(&found.file_type()) {
             self.left_out.special.push(path.to_owned());
         }
         Ok(Vec::new())

@@ -34,7 +34,7 @@ use crate::v1::{self, submit_request::Change};
 pub use access::{account, role, secret_hash, secret_hash_of};
 pub use backups::{backup_target, drill};
 pub use disks::disk;
-pub use oidc::{OIDC_DISCOVERY, oidc_issuer, oidc_provider};
+pub use oidc::{OIDC_DISCOVERY, oidc_issuer, oidc_provider, oidc_provider_after};
 pub use references::{container, member, network, node, owner, request_id, storage};
 pub use services::service;
 
@@ -198,7 +198,7 @@ pub(super) fn millis(field: &str, millis: u64) -> Result<Span> {
 }
 
 macro_rules! identified {
-    ($($request:ident $(: $masked:ident)?),+) => {$(
+    ($($request:ident),+) => {$(
         impl Identified for v1::$request {
             fn request_id(&self) -> &str {
                 &self.request_id
@@ -209,10 +209,7 @@ macro_rules! identified {
             }
 
             fn fingerprint(&self) -> u64 {
-                let said = self;
-                // An older leader drops the mask, and a repetition must be known after its upgrade.
-                $(let said = &$masked::without_mask(said);)?
-                cluster::model::digest::of(&(stringify!($request), prost::Message::encode_to_vec(said))) as u64
+                cluster::model::digest::of(&(stringify!($request), prost::Message::encode_to_vec(self))) as u64
             }
         }
     )+};
@@ -239,7 +236,7 @@ identified!(
 /// that names its fields if they have other names than elsewhere. A request with a field mask names `Masked`.
 macro_rules! mutations {
     ($($request:ident $($object:literal)? $([$paths:expr])? $(: $masked:ident)?, $said:ident, $state:ident => $command:expr;)+) => {$(
-        identified!($request $(: $masked)?);
+        identified!($request);
 
         impl Mutation for v1::$request {
             $(const OBJECT: &'static str = $object;)?
@@ -293,7 +290,7 @@ fn desired(state: &State, reference: &str, desired: Desired) -> Result<Command> 
 
 mutations! {
     RemoveAccountRequest, said, state => access::remove_account(&said, state);
-    SetOidcRequest, said, state => oidc::set(&said, state);
+    SetOidcRequest: Masked, said, state => oidc::set(&said, state);
     RemoveOidcRequest, _said, _state => Ok(Command::Oidc(cluster::OidcCommand::TurnOff));
     MapOidcRequest, said, _state => oidc::map(&said);
     UnmapOidcRequest, said, _state => oidc::unmap(&said);
@@ -326,14 +323,21 @@ mutations! {
     MaintainRequest, said, state => intent(state, &said.node, IntentOrder::Maintenance);
     ReturnRequest, said, state => intent(state, &said.node, IntentOrder::Return);
     ConfirmDownRequest, said, state => confirm_down(&said, state);
-    RemoveNodeRequest, said, state => Ok(Command::RemoveNode { node: node(state, "node", &said.node)?.id });
+    RemoveNodeRequest, said, state => remove_node(&said, state);
 
     CreateContainerRequest "spec", said, state => create_container(said, state);
     ApplyContainerRequest "spec": Masked, said, state => apply_container(said, state);
-    StartContainerRequest, said, state => desired(state, &said.container, Desired::Running);
+    StartContainerRequest, said, state => match said.afresh {
+        true => Ok(Command::Repair(cluster::RepairCommand::StartAfresh {
+            container: container(state, "container", &said.container)?.id,
+        })),
+        false => desired(state, &said.container, Desired::Running),
+    };
     StopContainerRequest, said, state => super::repairs::stop(&said, state);
     UndeleteContainerRequest, said, state => super::repairs::undelete(&said, state);
-    RescueContainerRequest, said, state => jobs::begin(state, &said.container, cluster::Job::Rescue);
+    RescueContainerRequest, said, state => {
+        jobs::begin(state, &said.container, if said.repair { cluster::Job::Repair } else { cluster::Job::Rescue })
+    };
     DeleteContainerRequest, said, state => desired(state, &said.container, Desired::Deleted);
     RestartContainerRequest, said, state => {
         Ok(Command::RestartContainer { container: container(state, "container", &said.container)?.id })
@@ -377,7 +381,7 @@ mutations! {
         container: container(state, "container", &said.container)?.id,
         change: health::change(said.probes, said.grace_ms, said.failures)?,
     });
-    SetResourcesRequest [resources_path], said, state => {
+    SetResourcesRequest [resources_path]: Masked, said, state => {
         let container = container(state, "container", &said.container)?;
         let Resources { cpu_millis, memory_bytes } = container.spec.resources;
         let resources = Resources {
@@ -442,7 +446,7 @@ mutations! {
         super::catalogue_and_folders::register_folder(required("folder", said.folder)?).map_err(|error| error.under("folder"))
     };
     RemoveFolderRequest, said, _state => Ok(Command::Externals(cluster::ExternalsCommand::RemoveFolder { name: name("folder", &said.folder)? }));
-    RemoveTemplateRequest, said, _state => Ok(Command::RemoveTemplate { name: name("template", &said.template)? });
+    RemoveTemplateRequest, said, state => templates::remove(&said, state);
     RegisterStorageRequest "storage", said, state => {
         let storage = required("storage", said.storage)?;
         storages::register(storage, state).map_err(|error| error.under("storage"))
@@ -588,6 +592,22 @@ fn confirm_down(request: &v1::ConfirmDownRequest, state: &State) -> Result<Comma
     Ok(Command::RecordFenced { node: node.id, incarnation, proof })
 }
 
+fn remove_node(request: &v1::RemoveNodeRequest, state: &State) -> Result<Command> {
+    let node = node(state, "node", &request.node)?;
+    let is_only_here = |mirror: &cluster::Mirror| mirror.current().map(|copy| copy.node).eq([node.id]);
+    let deleted = state.deleted().values().filter(|it| it.mirror.as_deref().is_some_and(is_only_here));
+    let mut names = state.stored_on(node.id).map(|it| &it.spec.name).chain(deleted.map(|it| &it.container.spec.name));
+    if let Some(name) = names.next().filter(|_| !request.force) {
+        let hint = format!(
+            "a reinstalled machine keeps its files if it joins with `quoratectl cluster join-token --for {}`; --force, or \
+             `force` in the API, removes it all the same",
+            node.name
+        );
+        return Err(ConvertError::invalid("node", format!("has the only copy of the files of {name}")).hint(hint));
+    }
+    Ok(Command::RemoveNode { node: node.id })
+}
+
 fn create_container(request: v1::CreateContainerRequest, state: &State) -> Result<Command> {
     let v1::CreateContainerRequest { request_id: _, spec: said, desired } = request;
     let (said, desired) = (required("spec", said)?, desired_at_first(desired)?);
@@ -598,13 +618,23 @@ fn create_container(request: v1::CreateContainerRequest, state: &State) -> Resul
 
 fn apply_container(request: v1::ApplyContainerRequest, state: &State) -> Result<Command> {
     let is_partial = request.is_partial();
-    let v1::ApplyContainerRequest { request_id: _, spec: said, desired, restart, if_revision, update_mask: _ } =
-        request;
+    let v1::ApplyContainerRequest {
+        request_id: _,
+        spec: said,
+        desired,
+        restart,
+        if_revision,
+        update_mask: _,
+        change_template,
+    } = request;
     let (said, desired) = (required("spec", said)?, desired_at_first(desired)?);
     let there = Name::new(&said.name).ok().and_then(|name| state.container_named(&name));
     let defaults = there.map_or_else(|| SpecDefaults::of_new(state), |container| SpecDefaults::of(container));
     let (spec, annotations) = spec::asked(said, state, &defaults).map_err(|error| error.under("spec"))?;
     there.map_or(Ok(()), |there| templates::may_change(state, there, &spec)).map_err(|error| error.under("spec"))?;
+    if let Some(there) = there.filter(|_| !change_template) {
+        templates::ensure_kept(there, &spec).map_err(|error| error.under("spec"))?;
+    }
     // The fields outside the mask come from `state`, and must not undo a change that is still on its way into the log.
     let if_revision = match there.map(|it| it.created.max(it.revised).0) {
         _ if !is_partial => if_revision,

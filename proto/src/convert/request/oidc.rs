@@ -30,6 +30,11 @@ pub fn oidc_provider(said: &v1::SetOidcRequest) -> Result<OidcProvider> {
     })
 }
 
+/// Returns the provider that `said` would leave, with the stored fields that its mask does not name.
+pub fn oidc_provider_after(said: v1::SetOidcRequest, state: &State) -> Result<OidcProvider> {
+    oidc_provider(&super::Masked::completed(said, state)?)
+}
+
 pub(super) fn set(said: &v1::SetOidcRequest, state: &State) -> Result<Command> {
     let mut provider = oidc_provider(said)?;
     if let Some(old) = state.oidc().map(|oidc| &oidc.provider)

@@ -44,6 +44,31 @@ pub(super) fn register(template: v1::Template) -> Result<Command> {
     })
 }
 
+/// Errs if `spec` gives other templates to a volume that was used. Its files are only the changes to the present ones.
+pub(super) fn ensure_kept(there: &Container, spec: &ContainerSpec) -> Result<()> {
+    if !there.has_used_volume() || there.spec.templates().eq(spec.templates()) {
+        return Ok(());
+    }
+    let present: Vec<&str> = there.spec.templates().map(Name::as_str).collect();
+    let (name, present) = (&there.spec.name, present.join(" and "));
+    let field = if there.spec.template == spec.template { "application_templates" } else { "template" };
+    let problem = format!("would take every file from {name} that it has from {present} and has never changed");
+    Err(ConvertError::invalid(field, problem)
+        .hint("confirm that with --change-template, or `change_template` in the API"))
+}
+
+pub(super) fn remove(request: &v1::RemoveTemplateRequest, state: &State) -> Result<Command> {
+    let called = name("template", &request.template)?;
+    let former_user = state.containers().find(|container| container.former_templates.contains(&called));
+    if let Some(container) = former_user.filter(|_| !request.force) {
+        let user = &container.spec.name;
+        let problem = format!("{called} has the files that {user} lost when its template was changed");
+        let hint = format!("change {user} back to get them, or give them up with --force, or `force` in the API");
+        return Err(ConvertError::invalid("template", problem).hint(hint));
+    }
+    Ok(Command::RemoveTemplate { name: called })
+}
+
 /// Errs if `there` cannot change to the templates of `spec`. On a storage without overlay its first start copied its
 /// templates to the volume, and a change would silently have no effect.
 pub(super) fn may_change(state: &State, there: &Container, spec: &ContainerSpec) -> Result<()> {

@@ -148,6 +148,7 @@ pub fn run(state: &State, run: &Run) -> v1::Run {
             v1::RunState::Running,
             run.copy.map_or_else(String::new, |it| format!("with the copy {}", state.container_name(it))),
         ),
+        _ if run.fault.is_empty() && falls_short(run) => (v1::RunState::Failed, result(run)),
         _ if run.fault.is_empty() => (v1::RunState::Done, result(run)),
         _ => (v1::RunState::Failed, run.fault.to_string()),
     };
@@ -176,11 +177,25 @@ pub fn run(state: &State, run: &Run) -> v1::Run {
     }
 }
 
+/// Whether a run that has ended without a fault has not done what was asked. A torn backup is kept all the same.
+fn falls_short(run: &Run) -> bool {
+    match run.work {
+        Work::Save { .. } => {
+            run.made.as_ref().is_some_and(|made| made.is_smeared || !made.left_out.is_empty() || !run.note.is_empty())
+        }
+        Work::Verify { .. } => run.note.is_inconclusive(),
+        _ => false,
+    }
+}
+
 fn result(run: &Run) -> String {
     match &run.work {
         Work::FillDisk(fill) if fill.snapshot != 0 => {
             let (disk, snapshot) = (&fill.disk, cluster::DiskFill::snapshot_name(run.number));
             format!("the disk keeps its files; `quoratectl disk restore {disk} {snapshot}` replaces them by the backup")
+        }
+        Work::Save { .. } if let Some(made) = run.made.as_ref().filter(|_| !run.note.is_empty()) => {
+            format!("{made} is saved, but {}", run.note)
         }
         _ => run.made.as_ref().map_or_else(|| run.note.to_string(), ToString::to_string),
     }

@@ -101,7 +101,10 @@ pub fn node_brief(state: &State, node: &Node, sight: Sight, containers_max: usiz
 /// Returns the storages and networks that a node cannot use, and the members that it cannot reach.
 pub fn faults(state: &State, node: &Node) -> Vec<AlarmText> {
     let Some(kept) = state.node_report(node.id) else { return Vec::new() };
-    let NodeReport { storages, networks, paths, .. } = &*kept.report;
+    let NodeReport { storages, networks, paths, machine, .. } = &*kept.report;
+    let disk = machine.is_disk_low.then(|| {
+        AlarmText::new("has a nearly full disk").then("free up space or inodes where its agent has its state directory")
+    });
     let storages = storages.iter().filter(|(_, found)| !found.is_usable());
     let storages =
         storages.map(|(name, found)| AlarmText::new(format!("cannot use the storage {name}")).because(&found.fault));
@@ -111,5 +114,5 @@ pub fn faults(state: &State, node: &Node) -> Vec<AlarmText> {
     let paths = paths.iter().filter(|(_, path)| !path.works);
     let paths = paths
         .map(|(address, path)| AlarmText::new(format!("cannot reach {} at {address}", state.member_name(path.member))));
-    storages.chain(networks).chain(paths).collect()
+    storages.chain(networks).chain(paths).chain(disk).collect()
 }

@@ -53,6 +53,7 @@ fn machine(node: &Node, found: &Machine) -> v1::Machine {
         checkpoint_fault,
         os,
         runtime,
+        is_disk_low: _,
     } = found;
     let cgroups = match cgroups {
         CgroupMode::Unknown => v1::CgroupMode::Unknown,

@@ -140,6 +140,7 @@ fn machine(machine: &Machine) -> Result<(), Rejected> {
         checkpoint_fault,
         os,
         runtime,
+        is_disk_low: _,
     } = machine;
     if !total.within(Resources::LIMIT) {
         return Err(invalid(FIELD, format!("{total} is more than any machine has")));

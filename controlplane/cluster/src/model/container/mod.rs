@@ -99,6 +99,16 @@ pub struct Container {
     #[added(48)]
     #[level(SAFE_ACTIONS)]
     pub checks_hold: Option<Arc<ChecksHold>>,
+    /// Says nothing before its first epoch; ask [`Container::has_used_volume`].
+    #[serde(default)]
+    #[added(49)]
+    #[level(V0_7)]
+    pub volume: super::volume::VolumeState,
+    /// The templates that lay beneath its used volume before, ascending. Files that it has never changed are only there.
+    #[serde(default)]
+    #[added(50)]
+    #[level(V0_7)]
+    pub former_templates: Arc<[super::ids::Name]>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, StableHash, Serialize, Deserialize)]
@@ -298,6 +308,8 @@ pub enum End {
     HandedOver { attempt: Revision },
     /// Its memory could not be resumed, and none of its processes has run.
     NotResumed { reason: Arc<str> },
+    /// It never ran, because its volume was used and is not there.
+    VolumeMissing { reason: Arc<str> },
 }
 
 impl Container {
@@ -473,7 +485,7 @@ impl fmt::Display for End {
         match self {
             End::Stopped => f.write_str("stopped"),
             End::Exited(exit) => write!(f, "{exit}"),
-            End::StartFailed { reason } => write!(f, "start failed: {reason}"),
+            End::StartFailed { reason } | End::VolumeMissing { reason } => write!(f, "start failed: {reason}"),
             End::Refused { reason } => write!(f, "refused: {reason}"),
             End::Unhealthy { reason } => write!(f, "unhealthy: {reason}"),
             End::Done { .. } => f.write_str("done"),

@@ -13,6 +13,7 @@ impl Level for Job {
             Job::Retrieve { .. } | Job::Adopt { .. } => BACKUPS,
             Job::MoveIn { .. } => crate::level::EXTERNALS,
             Job::Rescue => crate::level::REPAIRS,
+            Job::Repair => crate::level::V0_7,
         }
     }
 }

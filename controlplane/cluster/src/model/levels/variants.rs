@@ -51,6 +51,7 @@ impl Level for End {
             End::Exited(exit) => exit.level(),
             End::Unhealthy { reason: _ } | End::Done { bytes: _ } | End::Failed { reason: _ } => SYSTEM,
             End::HandedOver { attempt: _ } | End::NotResumed { reason: _ } => MIGRATION,
+            End::VolumeMissing { reason: _ } => crate::level::V0_7,
         }
     }
 }

@@ -34,7 +34,8 @@ pub fn is_weighed(state: &State, command: &Command) -> bool {
             None => *desired == Desired::Running,
             Some(there) => there.desired == Desired::Running && there.spec != *spec,
         },
-        Command::SetDesired { container, desired: Desired::Running } => rests(container) || is_held(container),
+        Command::SetDesired { container, desired: Desired::Running }
+        | Command::Repair(crate::RepairCommand::StartAfresh { container }) => rests(container) || is_held(container),
         Command::RestartContainer { container }
         | Command::Unhold { container }
         | Command::ResetBudget { container } => is_held(container),
@@ -205,6 +206,7 @@ fn container_of(state: &State, command: &Command) -> Option<Name> {
         Command::SetDesired { container, .. }
         | Command::RestartContainer { container }
         | Command::Unhold { container }
+        | Command::Repair(crate::RepairCommand::StartAfresh { container })
         | Command::ResetBudget { container } => state.container(*container).map(|it| it.spec.name.clone()),
         Command::Group(GroupCommand::Start { group }) => {
             state.group_members(group).next().map(|it| it.spec.name.clone())

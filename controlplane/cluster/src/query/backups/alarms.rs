@@ -12,8 +12,6 @@ use crate::state::State;
 
 /// Maximum number of subjects that get an alarm of their own, for each target and cause.
 const NAMED_MAX: usize = 5;
-/// Number of verifications in a row without a verdict that raise an alarm.
-const INCONCLUSIVE_MAX: u32 = 2;
 
 /// Whether the schedule of `target` should have saved `subject` by now.
 pub fn is_overdue(state: &State, target: &BackupTarget, subject: Subject, now: WallTime) -> bool {
@@ -66,16 +64,15 @@ pub fn alarms(state: &State, now: WallTime) -> Vec<Alarm> {
         ));
         let records = subjects(state).filter_map(|it| Some((it, state.coverage(name, it)?)));
         let inconclusive = |(subject, coverage): (Subject, &Coverage)| {
-            let (called, count, note) = (state.subject_name(subject), coverage.inconclusive, &coverage.verify_note);
+            let (called, note) = (state.subject_name(subject), &coverage.verify_note);
             (
                 id(subject),
-                AlarmText::new(format!("{count} verifications of {called} on {name} have proved nothing"))
-                    .then(format!("the last was {note}")),
+                AlarmText::new(format!("the last verification of {called} on {name} has proved nothing")).because(note),
             )
         };
         alarms.extend(named(
             AlarmKind::BACKUP_NOT_VERIFIED,
-            records.filter(|(_, coverage)| coverage.inconclusive >= INCONCLUSIVE_MAX),
+            records.filter(|(_, coverage)| coverage.inconclusive > 0),
             inconclusive,
             &format!("could not be verified on {name}"),
         ));

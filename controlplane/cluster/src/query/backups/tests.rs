@@ -431,10 +431,10 @@ fn pinned_backup_is_neither_forgotten_nor_left_without_its_target() {
 }
 
 #[test]
-fn verifications_without_a_verdict_raise_an_alarm_from_the_second_on() {
+fn verification_without_a_verdict_raises_an_alarm() {
     let (mut story, container) = saved_cluster();
     let lacking = "not verified: the copy ran without disk data";
-    for (note, expected) in [(lacking, vec![]), (lacking, vec!["backup-not-verified/vault/web"]), ("", vec![])] {
+    for (note, expected) in [(lacking, vec!["backup-not-verified/vault/web"]), ("", vec![])] {
         let work = Work::Verify { target: name("vault"), container };
         end_with(&mut story, work, RunEnd { note: crate::StoredReason::old(note), ..RunEnd::default() });
         assert_eq!(alarms(&story.state, story.now).iter().map(|it| &it.id).collect::<Vec<_>>(), expected);

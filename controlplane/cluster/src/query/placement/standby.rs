@@ -1,10 +1,10 @@
-//! Finds the guaranteed containers that no other node could take now, although their definition allows one.
+//! Finds the guaranteed containers that would not fail over by themselves if their node died now, and why.
 
 use std::sync::Arc;
 
 use super::Rejection;
 use super::rules::PlacementRequest;
-use crate::model::container::{Class, Container, Desired, Order};
+use crate::model::container::{Assignment, Class, Container, Desired, OnQuorumLoss, Order};
 use crate::model::ids::{Name, NodeId};
 use crate::model::node::Node;
 use crate::query::groups::runs_on;
@@ -30,25 +30,84 @@ enum Obstacle {
     Fault,
 }
 
-/// Returns them by id.
-pub fn without_standby(state: &State) -> Vec<NoStandby> {
-    let is_promised = |it: &&Arc<Container>| {
-        it.spec.class == Class::Guaranteed
-            && it.desired == Desired::Running
-            && !it.stays_with_its_node()
-            && !it.spec.backup.is_drill
+/// Returns them by id. `has_power_switch` tells whether the leader can switch a node off.
+pub fn without_standby(state: &State, has_power_switch: impl Fn(&Node) -> bool) -> Vec<NoStandby> {
+    let check = |container: &Arc<Container>| {
+        let held = container.assignment().filter(|held| held.order == Order::Run)?;
+        let found = |is_fault, reason| NoStandby { container: container.spec.name.clone(), is_fault, reason };
+        // Such a container would not start again anywhere, whatever its class.
+        if let Some(reason) = unknown_dependency(state, container) {
+            return Some(found(true, reason));
+        }
+        if container.spec.class != Class::Guaranteed || container.spec.backup.is_drill {
+            return None;
+        }
+        let own = state.node(held.node)?;
+        let by_definition = binding(state, container, own).map(|reason| (false, reason));
+        let unproven = || needs_person(state, held, own, has_power_switch(own)).map(|reason| (false, reason));
+        let (is_fault, reason) = by_definition.or_else(|| no_other_node(state, container, own.id)).or_else(unproven)?;
+        Some(found(is_fault, reason))
     };
-    state.containers().filter(is_promised).filter_map(|container| check(state, container)).collect()
+    state.containers().filter(|container| container.desired == Desired::Running).filter_map(check).collect()
 }
 
-fn check(state: &State, container: &Arc<Container>) -> Option<NoStandby> {
-    let own = container.assignment().filter(|held| held.order == Order::Run)?.node;
+fn unknown_dependency(state: &State, container: &Container) -> Option<String> {
+    let part = container.spec.group.as_ref()?;
+    let is_member = |name: &Name| state.group_members(&part.group).any(|member| member.spec.name == *name);
+    let missing = part.after.missing(&is_member)?;
+    Some(format!("it starts after {missing}, which is no member of group {}; correct its `after`", part.group))
+}
+
+/// Returns what ties `container` to the node `own`.
+fn binding(state: &State, container: &Container, own: &Node) -> Option<String> {
+    let is_local = state.storage(&container.spec.storage).is_some_and(|storage| storage.kind.is_local());
+    let group = state.shared_group_of(container);
+    let cause = if container.failure_history().hold.is_some() {
+        return Some("an operator holds it".to_owned());
+    } else if container.spec.priority == 0 {
+        "its priority is 0"
+    } else if is_local {
+        "its storage is local"
+    } else if *container.spec.possible_owners == [own.id]
+        || group.is_some_and(|it| *it.spec.possible_owners == [own.id])
+    {
+        "it has only one possible owner"
+    } else {
+        return None;
+    };
+    Some(format!("{cause}; if that is meant, give it the class best-effort"))
+}
+
+/// Returns why only a person could prove that the epoch `held` has ended.
+fn needs_person(state: &State, held: &Assignment, own: &Node, has_power_switch: bool) -> Option<String> {
+    let has_few_voters = state.membership().voters.len() < 3;
+    let is_voter = state.members().any(|member| member.name == own.name && state.membership().votes(member.id));
+    if has_few_voters && (is_voter || !has_power_switch) {
+        Some("the cluster has fewer than three voters; add a member or a witness".to_owned())
+    } else if has_power_switch {
+        None
+    } else if !own.lease_proves_end() {
+        Some(format!("{} has fencing class {} and no power switch; see `quoratectl validate`", own.name, own.class()))
+    } else if held.on_quorum_loss == OnQuorumLoss::Keep {
+        let remedy = "run `quoratectl container set NAME --on-quorum-loss stop --now`";
+        Some(format!("it keeps running without a majority, and its node has no power switch; {remedy}"))
+    } else {
+        None
+    }
+}
+
+/// Returns why no other node could take it, and whether that is a fault.
+fn no_other_node(state: &State, container: &Arc<Container>, own: NodeId) -> Option<(bool, String)> {
     let group = state.shared_group_of(container).into_iter().flat_map(|group| state.group_members(&group.name));
     let companions = group.filter(|it| it.id != container.id && runs_on(it) == Some(own));
     let requests: Vec<PlacementRequest> =
         [container].into_iter().chain(companions).map(|it| failover(state, it)).collect();
-    if requests.iter().any(|request| is_bound(request, own)) {
-        return None;
+    let is_bound = |request: &&PlacementRequest| {
+        request.storage.is_some_and(|storage| storage.kind.is_local())
+            || *request.container.spec.possible_owners == [own]
+    };
+    if let Some(bound) = requests.iter().find(is_bound) {
+        return Some((false, format!("{} of its group cannot leave its node", bound.container.spec.name)));
     }
     let mut worst: Option<(Obstacle, &Node, Rejection)> = None;
     for node in state.nodes().filter(|node| node.id != own) {
@@ -57,14 +116,12 @@ fn check(state: &State, container: &Arc<Container>) -> Option<NoStandby> {
             worst = Some((obstacle, node, rejection));
         }
     }
-    let (is_fault, reason) = match worst {
+    Some(match worst {
         None => (false, "the cluster has no other node".to_owned()),
-        Some((Obstacle::Definition, ..)) => return None,
         Some((obstacle, node, rejection)) => {
             (obstacle == Obstacle::Fault, format!("{} cannot take it: {rejection}", node.name))
         }
-    };
-    Some(NoStandby { container: container.spec.name.clone(), is_fault, reason })
+    })
 }
 
 /// A failover cannot wait for a copy, as a move can.
@@ -72,12 +129,6 @@ fn failover<'s>(state: &'s State, container: &'s Container) -> PlacementRequest<
     let mut request = PlacementRequest::with_its_group(state, container);
     request.awaits_copies = false;
     request
-}
-
-fn is_bound(request: &PlacementRequest, own: NodeId) -> bool {
-    request.storage.is_some_and(|storage| storage.kind.is_local())
-        || *request.container.spec.possible_owners == [own]
-        || request.group.is_some_and(|group| *group.spec.possible_owners == [own])
 }
 
 /// Returns `None` if `node` could take all of them together.

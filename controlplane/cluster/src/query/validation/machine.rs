@@ -41,6 +41,12 @@ pub fn sync(subject: &str, p99: Span, count: usize) -> Check {
     SYNC.judge(check, p99, measured, remedy)
 }
 
+/// Judges a disk that has refused a write.
+pub fn unwritable(subject: &str, fault: &str) -> Check {
+    let remedy = "free up space on the disk that holds the agent's files, or repair it";
+    Check::new("disk-sync", subject, SYNC.text()).bad(Verdict::Fail, fault, remedy)
+}
+
 /// Judges a node that runs nothing now. `is` is its state, as `fenced`.
 pub fn absent_node(subject: &str, is: &str) -> Check {
     let remedy = "start its agent; nothing else was checked there";

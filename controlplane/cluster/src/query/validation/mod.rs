@@ -14,7 +14,7 @@ pub use cluster_wide::{platforms, templates, versions, voters};
 pub use disks::disks;
 pub use machine::{
     Link, absent_node, address_conflict, connection, kernel, lxcfs, node_class, port, round_trip, runtimes, storage,
-    sync, unmeasured,
+    sync, unmeasured, unwritable,
 };
 pub use services::services;
 pub use storages::shared_storage;

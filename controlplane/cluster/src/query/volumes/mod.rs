@@ -19,6 +19,7 @@ mod reach;
 pub mod san;
 pub mod space;
 pub mod stalls;
+pub mod missing;
 pub mod templates;
 #[cfg(test)]
 mod tests;

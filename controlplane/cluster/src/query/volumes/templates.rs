@@ -28,7 +28,7 @@ pub fn missing(state: &State) -> impl Iterator<Item = (String, AlarmText)> {
         users.insert(&template.name, based.filter(has_files).filter(is_hurt).collect());
     }
     users.into_iter().filter_map(|(template, users)| {
-        let (first, others) = users.split_first()?;
+        let Some((first, others)) = users.split_first() else { return damaged(state, state.template(template)?) };
         let name = &first.spec.name;
         let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
         let text = AlarmText::new(format!(
@@ -41,6 +41,32 @@ pub fn missing(state: &State) -> impl Iterator<Item = (String, AlarmText)> {
         ));
         Some((template.to_string(), text))
     })
+}
+
+/// Returns the alarm for a template that no container misses yet, if a copy is damaged and no node has a sound one.
+fn damaged(state: &State, template: &Template) -> Option<(String, AlarmText)> {
+    if storages_with(state, template, TemplateSight::Present).next().is_some() {
+        return None;
+    }
+    let (name, storage) = (&template.name, storages_with(state, template, TemplateSight::Damaged).next()?);
+    let text = AlarmText::new(format!("the files of template {name} are damaged, so no container can start on it"))
+        .then(format!("run `quoratectl template sync {name} --storage {storage} --from SOURCE`, or remove it"));
+    Some((name.to_string(), text))
+}
+
+/// Returns the storages on which some node has last seen `template` like that.
+fn storages_with<'s>(state: &'s State, template: &Template, sight: TemplateSight) -> impl Iterator<Item = &'s Name> {
+    let reports = || state.nodes().filter_map(|node| state.node_report(node.id));
+    let storages = state.storages();
+    let seen =
+        storages.filter(move |storage| reports().any(|it| it.report.templates.sight(template, storage) == sight));
+    seen.map(|storage| &storage.name)
+}
+
+/// Returns a template of which only `storage` is known to have a sound copy.
+pub fn last_copy_on<'s>(state: &'s State, storage: &Name) -> Option<&'s Name> {
+    let is_last = |template: &Template| storages_with(state, template, TemplateSight::Present).eq([storage]);
+    state.templates().find(|template| !template.path.is_empty() && is_last(template)).map(|template| &template.name)
 }
 
 /// Whether the node has looked on its storages, and found no sound copy.

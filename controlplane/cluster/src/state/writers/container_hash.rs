@@ -33,6 +33,8 @@ impl StableHash for ContainerHashFields<'_> {
             deleted_by,
             last_migration,
             checks_hold,
+            volume,
+            former_templates,
         } = self.0;
         (id, desired, placement, epoch, home, restarts, start_failures, displacements, decision, created).feed(stream);
         added(25, addresses, stream);
@@ -45,6 +47,8 @@ impl StableHash for ContainerHashFields<'_> {
         added(46, deleted_by, stream);
         added(47, last_migration, stream);
         added(48, checks_hold, stream);
+        added(49, volume, stream);
+        added(50, former_templates, stream);
         // Containers without it keep the hash of older snapshots.
         if let Some(failure_history) = failure_history {
             failure_history.feed(stream);

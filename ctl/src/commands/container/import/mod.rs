@@ -35,7 +35,17 @@ use crate::progress::Progress;
 use crate::session::{Session, UNLIMITED, Wait};
 use crate::{manifest, output};
 
-pub async fn run(session: &Session, options: Spec, path: &Path, only_plan: bool, node: &str, wait: Wait) -> Result<()> {
+/// How far an import goes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    Plan,
+    /// It is refused if the container would be harmed by a difference from its original.
+    Import,
+    AcceptDifferences,
+}
+
+pub async fn run(session: &Session, options: Spec, path: &Path, mode: Mode, node: &str, wait: Wait) -> Result<()> {
+    let only_plan = mode == Mode::Plan;
     let (wants_network, mut options) = (!options.no_network, options.message()?);
     let (name, from, request_id) = (options.name.clone(), path.display().to_string(), session.client.request_id());
     let doing = || format!("create {name} from {from}");
@@ -52,7 +62,8 @@ pub async fn run(session: &Session, options: Spec, path: &Path, only_plan: bool,
     }
     let target = Target::read(session, &options.storage).await?;
     let plan = ImportPlan::new(&original, &options, &target);
-    let (differences, spec) = (compare::differences(&original, &plan, &target), plan.spec);
+    let compare::Differences { lines: differences, is_harmful } = compare::differences(&original, &plan, &target);
+    let spec = plan.spec;
     let lines = |mark: &str| differences.iter().map(|it| format!("{mark}not carried over: {it}\n")).collect::<String>();
     if only_plan {
         let whole = v1::Manifest { containers: vec![spec.clone()], ..Default::default() };
@@ -70,6 +81,10 @@ pub async fn run(session: &Session, options: Spec, path: &Path, only_plan: bool,
         return Ok(());
     }
     eprint!("{}", output::escaped(&lines("")));
+    if is_harmful && mode != Mode::AcceptDifferences {
+        let text = format!("{name} would probably fail, lack data or be exposed, for the first of these reasons");
+        anyhow::bail!(crate::errors::CliError::refused(text, "mend that, or give --accept-differences"));
+    }
     let upload = Upload::send_as(session, &source.path, &from, &spec.storage, node).await?;
     let created = async {
         template::fetch(session, EMPTY, &spec.storage, &upload.node).await?;

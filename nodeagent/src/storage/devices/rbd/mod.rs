@@ -265,7 +265,7 @@ impl Register for Holders<'_> {
 
     fn map(&self) -> Result<(PathBuf, String)> {
         let device = self.rbd.map(&self.image, &[], WITHIN).map_err(|error| match error {
-            _ if is_missing(&error) => StorageError::ImageMissing,
+            _ if is_missing(&error) => StorageError::VolumeMissing(format!("image {}/{}", self.rbd.pool, self.image)),
             error => error,
         })?;
         let address = self.rbd.mark_of(&device).and_then(|_| setting(&device, "client_addr"));

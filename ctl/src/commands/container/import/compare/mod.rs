@@ -12,7 +12,7 @@ use super::plan::ImportPlan;
 use super::target::Target;
 use crate::output::{cores, memory};
 
-pub fn differences(original: &Original, plan: &ImportPlan<'_>, target: &Target) -> Vec<String> {
+pub fn differences(original: &Original, plan: &ImportPlan<'_>, target: &Target) -> Differences {
     // Every field is named, so that a new one cannot be forgotten here. Only options change what is portable.
     let Original {
         has_settings,
@@ -33,6 +33,8 @@ pub fn differences(original: &Original, plan: &ImportPlan<'_>, target: &Target) 
         files,
     } = original;
     let mut comparison = Comparison { plan, target, has_settings: *has_settings, differences: Vec::new() };
+    // A source without settings has none to lose.
+    let harmless = usize::from(!has_settings);
     if !has_settings {
         comparison.add(
             Breaks,
@@ -69,7 +71,16 @@ pub fn differences(original: &Original, plan: &ImportPlan<'_>, target: &Target) 
         let after = format!("only its own /etc/hostname keeps it; the container is called {}", plan.spec.name);
         comparison.add(Minor, format!("host name: {host_name}"), after);
     }
-    lines(comparison.differences.into_iter().chain(losses.iter().cloned()).collect())
+    let all: Vec<_> = comparison.differences.into_iter().chain(losses.iter().cloned()).collect();
+    let is_harmful = all.iter().filter(|difference| difference.weight == Breaks).count() > harmless;
+    Differences { lines: lines(all), is_harmful }
+}
+
+pub struct Differences {
+    /// The most important first.
+    pub lines: Vec<String>,
+    /// With one of them the system probably fails, lacks data, or is exposed.
+    pub is_harmful: bool,
 }
 
 /// Differences with the same outcome share a line.

@@ -22,7 +22,7 @@ impl Outcome {
         let networks = networks.iter().map(|it| crate::args::attachment(it).expect("a network")).collect();
         let options = v1::ContainerSpec { name: "web".into(), networks, ..Default::default() };
         let plan = ImportPlan::new(original, &options, target);
-        Outcome { differences: compare::differences(original, &plan, target), spec: plan.spec }
+        Outcome { differences: compare::differences(original, &plan, target).lines, spec: plan.spec }
     }
 
     /// Returns the fields of each attachment that are set.

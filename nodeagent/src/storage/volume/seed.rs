@@ -1,0 +1,49 @@
+//! Gives the /data of a blank volume the files that its templates have there, which that mount would hide otherwise.
+
+use std::ffi::OsString;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::{DATA, Starter};
+use crate::host::error::{DriverError, Step as _};
+use crate::host::starters::{exec, stderr_tail};
+use crate::storage::OWN;
+use crate::storage::error::Result;
+
+/// File in the agent's folder of a volume. The container may have run since, although the cluster has not heard of it.
+const SEEDED: &str = "seeded";
+/// Maximum number of files in one command line.
+const NAMES_MAX: usize = 200;
+const COPY_WITHIN: Duration = Duration::from_secs(30 * 60);
+
+/// Copies the files to `data`, a path in the starter, unless `notes` say that this is done.
+pub(super) fn seed(starter: &mut Starter<'_>, layers: &[PathBuf], data: &Path, notes: &Path) -> Result<()> {
+    let folders = layers.iter().filter(|layer| *layer != Path::new("/")).map(|layer| layer.join(DATA));
+    let entries =
+        folders.filter(|folder| !folder.is_symlink()).filter_map(|folder| fs::read_dir(folder).ok()).flatten();
+    let entries = entries.collect::<std::io::Result<Vec<_>>>().step("list /data of its templates")?;
+    let sources: Vec<PathBuf> = entries.iter().filter(|it| it.file_name() != OWN).map(fs::DirEntry::path).collect();
+    if sources.is_empty() || notes.join(SEEDED).try_exists()? {
+        return Ok(());
+    }
+    // One by one, because a later layer replaces the files of an earlier one, and cp refuses that in one call.
+    let by_layer = sources.chunk_by(|one, other| one.parent() == other.parent());
+    for chunk in by_layer.flat_map(|files| files.chunks(NAMES_MAX)) {
+        let options = ["cp", "-a", "--reflink=auto", "--remove-destination", "--"].map(OsString::from);
+        run(starter, options.into_iter().chain(chunk.iter().map(Into::into)).chain([data.into()]).collect())?;
+    }
+    run(starter, vec!["sync".into(), "--file-system".into(), data.into()])?;
+    fs::File::create(notes.join(SEEDED))?.sync_all()?;
+    Ok(fs::File::open(notes)?.sync_all()?)
+}
+
+fn run(starter: &mut Starter<'_>, argv: Vec<OsString>) -> std::result::Result<(), DriverError> {
+    let workload = starter.workload;
+    let code = starter.client.run(starter.label.clone(), exec(argv, starter.log), COPY_WITHIN);
+    if code.map_err(DriverError::starter("start", workload))? == 0 {
+        return Ok(());
+    }
+    let reason = stderr_tail(starter.log).unwrap_or_default();
+    Err(DriverError::Runtime { operation: "copy /data of its templates for", workload, reason })
+}
