@@ -63,7 +63,7 @@ if ((level >= 15)); then
     q template sync site --storage own
     q container run player "${usual[@]}" --storage shared --folder media=/media "${sleeps[@]}"
     q container run paused "${usual[@]}" --storage own --on-quorum-loss pause "${sleeps[@]}"
-    q notify set pager program:pager --severity critical
+    q notify add pager program:pager --severity critical
     q backup target add vault $dir/vault --password-file $dir/vault-password
     q container run old-name "${usual[@]}" --storage shared "${sleeps[@]}"
     for c in web box system old-name; do q container exec $c -- /bin/busybox sh -c "echo saved-$c >/data/mark"; done

@@ -48,7 +48,7 @@ up_alone() {
 down() {
     [ -z "${KEEP-}" ] || { echo "kept: $QUORATE_DEV_DIR, $net"; return; }
     if is_throwaway; then
-        for agent in "$QUORATE_DEV_DIR"/agent*/; do quorate-agent leave --state-dir "${agent%/}" --within "$PATIENCE" >/dev/null 2>&1; done
+        for agent in "$QUORATE_DEV_DIR"/agent*/; do quorate-agent leave --state-dir "${agent%/}" --within "${PATIENCE}s" >/dev/null 2>&1; done
     else
         quoratectl dev down --purge >/dev/null 2>&1
     fi

@@ -43,6 +43,7 @@ stories! {
     reboot_of_an_update_does_not_end_a_shutdown "reboot-of-an-update-does-not-end-a-shutdown.txt"
     paused_container_is_thawed_before_its_stop "paused-container-is-thawed-before-its-stop.txt"
     held_container_starts_when_a_node_is_free "held-container-starts-when-a-node-is-free.txt"
+    update_gives_its_node_back_for_a_lost_network "update-gives-its-node-back-for-a-lost-network.txt"
     update_gives_its_node_back_for_a_failover "update-gives-its-node-back-for-a-failover.txt"
     member_that_stalls_during_a_poweroff_stops_nothing "member-that-stalls-during-a-poweroff-stops-nothing.txt"
     shutdown_finishes_a_live_migration "shutdown-finishes-a-live-migration.txt"

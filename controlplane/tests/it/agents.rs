@@ -3,7 +3,6 @@
 use controlplane::identity_file::Admission;
 use controlplane::runtime::STREAM;
 use proto::v1;
-use proto::v1::template_service_client::TemplateServiceClient;
 use proto::wire::agents_client::AgentsClient;
 use proto::wire::peers_client::PeersClient;
 use proto::wire::{self, from_agent, heartbeat_down, heartbeat_up, peer_message, to_agent};
@@ -12,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-use crate::support::{TestMember, create, furnish, id, reason, roles, single, three, until};
+use crate::support::{TestMember, create, furnish, id, roles, single, three, until};
 
 pub fn inner(member: &TestMember) -> Channel {
     Channel::from_shared(format!("http://{}", member.peer)).expect("an address").connect_lazy()

@@ -41,7 +41,7 @@ async fn a_request_repeated_through_another_member_has_one_effect() {
     }
     assert_eq!(answers.len(), 1, "{answers:?}");
     // A repeated removal names a removed object and gets the first answer again.
-    let request = v1::RemoveTemplateRequest { request_id: id(), template: "debian".into() };
+    let request = v1::RemoveTemplateRequest { request_id: id(), template: "debian".into(), force: false };
     let mut templates = proto::v1::template_service_client::TemplateServiceClient::new(members[1].channel());
     let first = templates.remove(request.clone()).await.map(drop).map_err(|refusal| reason(&refusal));
     let again = templates.remove(request).await.map(drop).map_err(|refusal| reason(&refusal));

@@ -96,6 +96,7 @@ impl Shared {
     pub fn want(&self, container: u64, epoch: u64, policy: OnQuorumLoss, script: &[&str], share: &std::path::Path) {
         let name = |text: &str| Name::new(text).expect("good");
         let spec = Arc::new(WantedSpec {
+            volume_access: Default::default(),
             disks: Arc::default(),
             container: ContainerId(container),
             spec: Arc::new(ContainerSpec {

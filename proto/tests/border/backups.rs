@@ -156,8 +156,10 @@ fn client_that_does_not_know_keep_within_leaves_it() {
     let target = BackupTarget { name: name("vault"), repository: repository(), schedule, maintenance, pins };
     persistent.backups.targets.insert(name("vault"), Arc::new(target));
     let target = Some(proto::v1::BackupTarget { name: "vault".into(), ..Default::default() });
-    let command =
-        proto::v1::ApplyBackupTargetRequest { target, ..Default::default() }.command(&State::restore(persistent));
+    let mut update_mask = proto::convert::mask::known_fields("quorate.v1.BackupTarget");
+    update_mask.retain(|path| path != "schedule.keep_within_ms");
+    let command = proto::v1::ApplyBackupTargetRequest { target, update_mask, ..Default::default() }
+        .command(&State::restore(persistent));
     let Ok(Command::Backup(cluster::command::BackupCommand::SetTarget { schedule, .. })) = command else {
         panic!("{command:?}")
     };

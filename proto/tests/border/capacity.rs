@@ -93,7 +93,12 @@ fn templates_of_a_copied_system_cannot_change() {
         spec.template = template.to_string();
         // These fields name objects that the sample state does not have.
         (spec.possible_owners, spec.preferred_owners, spec.networks) = Default::default();
-        let request = proto::v1::ApplyContainerRequest { spec: Some(spec), ..Default::default() };
+        let request = proto::v1::ApplyContainerRequest {
+            spec: Some(spec),
+            update_mask: vec!["*".into()],
+            change_template: true,
+            ..Default::default()
+        };
         request.command(&state).map(drop).map_err(|error| error.to_string())
     };
     assert_eq!(with(AreaMethod::Copy, &there.spec.template), Ok(()));

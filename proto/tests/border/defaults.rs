@@ -70,7 +70,14 @@ fn existing_container_keeps_what_a_request_leaves_out() {
     let there = Container::clone(state.container(ContainerId(1)).expect("one"));
     persistent.settings = Arc::new(Settings { container_memory_bytes: 2 << 30, ..(*persistent.settings).clone() });
     let name = there.spec.name.to_string();
-    let request = v1::ApplyContainerRequest { request_id: ID.into(), spec: Some(bare(&name)), ..Default::default() };
+    let (spec, update_mask) = (Some(bare(&name)), vec!["*".to_owned()]);
+    let request = v1::ApplyContainerRequest {
+        request_id: ID.into(),
+        spec,
+        update_mask,
+        change_template: true,
+        ..Default::default()
+    };
     let (_, command) = proposal(request, &State::restore(persistent)).expect("a good request");
     let Command::ApplyContainer { spec, .. } = command else { panic!("{command:?}") };
     assert_eq!((spec.resources, &spec.storage), (there.spec.resources, &there.spec.storage));
@@ -85,8 +92,14 @@ fn fields_outside_a_mask_are_kept_only_at_the_revision_that_they_were_read_at() 
         let (spec, mut update_mask) =
             (Some(bare(name)), proto::convert::mask::known_fields("quorate.v1.ContainerSpec"));
         update_mask.retain(|path| path != "priority");
-        let request =
-            v1::ApplyContainerRequest { request_id: ID.into(), spec, update_mask, if_revision, ..Default::default() };
+        let request = v1::ApplyContainerRequest {
+            request_id: ID.into(),
+            spec,
+            update_mask,
+            if_revision,
+            change_template: true,
+            ..Default::default()
+        };
         match proposal(request, &state).expect("a good request").1 {
             Command::ApplyContainer { if_revision, .. } => if_revision,
             other => panic!("{other:?}"),
@@ -95,6 +108,25 @@ fn fields_outside_a_mask_are_kept_only_at_the_revision_that_they_were_read_at() 
     assert_eq!(condition(there.spec.name.as_str(), None), Some(there.created.max(there.revised)));
     assert_eq!(condition(there.spec.name.as_str(), Some(0)), Some(Revision(0)));
     assert_eq!(condition("new", None), Some(Revision(0)));
+}
+
+#[test]
+#[cfg(feature = "services")]
+fn oidc_mask_keeps_the_other_fields_unless_the_issuer_changes() {
+    let request = |issuer: &str, ca: &str, mask: &[&str]| v1::SetOidcRequest {
+        request_id: ID.into(),
+        provider: Some(v1::OidcProvider { issuer: issuer.into(), ca: ca.into(), ..Default::default() }),
+        update_mask: mask.iter().map(ToString::to_string).collect(),
+    };
+    let mut persistent = samples::state().persistent().clone();
+    let provider = proto::convert::request::oidc_provider(&request("https://one.test", "kept", &[])).expect("good");
+    persistent.oidc = Some(Arc::new(cluster::Oidc { provider, mappings: Default::default() }));
+    let state = State::restore(persistent);
+    let after = |request| proto::convert::request::oidc_provider_after(request, &state).map(|it| it.ca.to_string());
+    assert_eq!(after(request("", "outdated", &["scopes"])), Ok("kept".to_owned()));
+    assert_eq!(after(request("https://one.test", "", &["issuer"])), Ok("kept".to_owned()));
+    assert_eq!(after(request("https://two.test", "", &["issuer"])), Ok(String::new()));
+    after(request("https://one.test", "", &[])).expect_err("an empty mask");
 }
 
 /// Older members would ignore the setting and get another state.

@@ -22,7 +22,13 @@ fn cluster(runs_systems: bool) -> State {
 }
 
 fn applied(state: &State, spec: v1::ContainerSpec) -> Privileges {
-    let request = v1::ApplyContainerRequest { request_id: ID.into(), spec: Some(spec), ..Default::default() };
+    let request = v1::ApplyContainerRequest {
+        request_id: ID.into(),
+        spec: Some(spec),
+        update_mask: vec!["*".into()],
+        change_template: true,
+        ..Default::default()
+    };
     let (_, command) = proposal(request, state).expect("a good request");
     let Command::ApplyContainer { spec, .. } = command else { panic!("{command:?}") };
     spec.privileges

@@ -404,6 +404,7 @@ fn entries_and_snapshots_ask_for_no_higher_level_than_they_need() {
             }
             _ if name.starts_with("network.") => cluster::level::MOVING_IN,
             _ if (8..=11).any(|number| name == format!("repair.{number}")) => cluster::level::SAFE_ACTIONS,
+            _ if (12..=15).any(|number| name == format!("repair.{number}")) => cluster::level::V0_7,
             _ if name.starts_with("repair") => cluster::level::REPAIRS,
             _ if name.starts_with("oidc") => cluster::level::OIDC,
             _ if name.starts_with("power") => cluster::level::SHUTDOWN,

@@ -19,27 +19,19 @@ pub struct Release {
 
 /// Calls `test` with each released version. Reports the test as not run where there is none.
 pub fn each(test: &str, check: impl Fn(&Release)) {
-    newest(usize::MAX, u64::MAX, test, check);
+    newest(usize::MAX, test, check);
 }
 
-/// Like [`each`] with only the last release, unless `QUORATE_ALL_RELEASES` is set. So CI does not grow with each release.
+/// Like [`each`] with only the last release, whose programs alone work together with today's.
 pub fn last(test: &str, check: impl Fn(&Release)) {
-    let count = if std::env::var_os("QUORATE_ALL_RELEASES").is_some() { usize::MAX } else { 1 };
-    newest(count, u64::MAX, test, check);
+    newest(1, test, check);
 }
 
-/// Like [`each`] with only the last release up to a feature level, for a baseline that later releases do not move.
-pub fn last_up_to(level: u64, test: &str, check: impl Fn(&Release)) {
-    newest(1, level, test, check);
-}
-
-fn newest(count: usize, max_level: u64, test: &str, check: impl Fn(&Release)) {
+fn newest(count: usize, test: &str, check: impl Fn(&Release)) {
     let Some(all) = std::env::var_os("QUORATE_RELEASED") else {
         return not_run(test, NOT_BUILT);
     };
-    let suitable: Vec<_> = listed().filter(|(_, level)| *level <= max_level).collect();
-    assert!(!suitable.is_empty(), "no release has a feature level up to {max_level}");
-    for (name, _) in suitable.into_iter().rev().take(count) {
+    for name in listed().rev().take(count) {
         let folder = Path::new(&all).join(&name);
         let is_whole = folder.join("data.tar.zst").is_file();
         assert!(is_whole, "the release {name} is missing; run `tests/releases/make {}`", all.display());
@@ -57,11 +49,11 @@ fn newest(count: usize, max_level: u64, test: &str, check: impl Fn(&Release)) {
     }
 }
 
-/// Returns the short commit and the feature level of each release, oldest first.
-fn listed() -> impl Iterator<Item = (String, u64)> {
+/// Returns the short commit of each release, oldest first.
+fn listed() -> impl DoubleEndedIterator<Item = String> {
     let rows = include_str!("../../releases/list.txt").lines().filter(|line| line.starts_with(char::is_numeric));
     rows.map(|row| match row.split_whitespace().collect::<Vec<_>>()[..] {
-        [_, commit, level] => (commit[..7].to_owned(), level.parse().expect("a feature level")),
+        [_, commit, _level] => commit[..7].to_owned(),
         _ => panic!("a release needs a version, a commit and a feature level: {row}"),
     })
 }

@@ -54,7 +54,9 @@ fn every_method_has_a_route_and_a_verb() {
     assert_eq!(verbs.code, Some(0), "{verbs:?}");
     let verbs: BTreeSet<String> = verbs.out.lines().map(str::to_owned).collect();
     let is_for_page = |method: &str| method.starts_with("DashboardService.") || method == "ManifestService.Read";
-    let missing: Vec<&String> = methods.difference(&verbs).filter(|it| !is_for_page(it)).collect();
+    // `network set` does the same by `Register` with a mask.
+    let is_shorthand = |method: &str| method == "NetworkService.SetNameServers";
+    let missing: Vec<&String> = methods.difference(&verbs).filter(|it| !is_for_page(it) && !is_shorthand(it)).collect();
     assert!(missing.is_empty(), "no verb of quoratectl calls {missing:?}");
     let known: BTreeSet<String> = methods.union(&streamed).cloned().collect();
     let strange: Vec<&String> = verbs.difference(&known).collect();

@@ -72,7 +72,7 @@ fn stale_read_is_answered_without_a_majority_and_tells_its_age() {
     let refused = member.get("/v1/nodes?consistent=true");
     assert_eq!(refused.problem().0, 503, "{refused:?}");
     let ctl = run("quoratectl", &["node", "list", "--server", &member.api], &[]);
-    assert!(ctl.code == Some(0) && ctl.err.contains("no majority; as of "), "{ctl:?}");
+    assert!(ctl.code == Some(3) && ctl.out.contains("node-1") && ctl.err.contains("no majority; as of "), "{ctl:?}");
     let ctl = run("quoratectl", &["node", "list", "--consistent", "--server", &member.api], &[]);
     assert_eq!(ctl.code, Some(3), "{ctl:?}");
     let ctl = run("quoratectl", &["node", "cordon", "node-1", "--server", &member.api], &[]);

@@ -67,16 +67,15 @@ fn mask_undoes_no_change_that_is_made_at_the_same_time() {
     put(json!({ "spec": {} }));
     for round in 1..=30 {
         std::thread::scope(|scope| {
-            scope.spawn(|| put(json!({ "spec": { "failover": { "max": round } } })));
+            scope.spawn(|| put(json!({ "spec": { "failover": { "max": round } }, "updateMask": ["*"] })));
             scope.spawn(|| put(json!({ "spec": { "possibleOwners": ["node-1"] }, "updateMask": ["possibleOwners"] })));
         });
         assert_eq!(cluster.read("/v1/groups/shop")["group"]["spec"]["failover"]["max"], round);
     }
 }
 
-/// Without a mask, this client is taken for release 0.1.0, which knows no groups.
 #[test]
-fn mask_counts_instead_of_the_user_agent() {
+fn mask_clears_a_field_that_is_not_sent() {
     let cluster = furnished("mask-agent", 1);
     cluster.members[0].order("PUT", "/v1/groups/shop", json!({ "spec": {} }));
     cluster.create("db", json!({ "group": "shop" }));

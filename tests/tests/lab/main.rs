@@ -15,6 +15,7 @@ mod imports;
 mod dhcp;
 mod interfaces;
 mod limits;
+mod lost_files;
 mod systems;
 mod users;
 mod pauses;

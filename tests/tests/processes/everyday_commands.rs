@@ -78,7 +78,7 @@ fn a_template_comes_from_a_catalogue_an_address_or_the_operators_machine() {
     fixture.says(&format!("{create} --ssh-key key.pub"), 0, &["debian-13 is pinned to sha256:", "has no SSH server"]);
     assert_eq!(fixture.spec("web")["template"], "debian-13");
     fixture.says("container set web --unset sshKeys", 0, &["earlier SSH keys work until"]);
-    fixture.says("container set web --ssh-key key.pub --privileges program -- /bin/true", 0, &["only for a system"]);
+    fixture.says("container set web --ssh-key key.pub --privileges program -- /bin/true", 5, &["only for a system"]);
 
     fixture.says(&format!("template import by-url --from {url}/{path}"), 0, &["was already on"]);
     fixture.says("template import by-file --from root.tar.gz", 0, &["was already on"]);
@@ -266,7 +266,7 @@ fn a_program_waits_and_changes_only_what_it_has_seen() {
     let member = &fixture.0.members[0];
     let put = |priority: u32, revision: u64| {
         let spec = json!({ "command": ["/bin/sleep", "300"], "priority": priority, "resources": { "cpuMillis": 10, "memoryBytes": 1 << 20 } });
-        member.call("PUT", "/v1/containers/web", &json!({ "spec": spec, "ifRevision": revision }))
+        member.call("PUT", "/v1/containers/web", &json!({ "spec": spec, "ifRevision": revision, "updateMask": ["*"] }))
     };
     let created = put(1, 0).good();
     assert_eq!((&created["changed"], &created["spec"]["template"]), (&json!(true), &json!("plain")));

@@ -82,7 +82,7 @@ fn drain_names_its_blocker_and_a_shutdown_drains_or_keeps_places() {
 
     for (how, is_announced) in [("stay", false), ("drain", true)] {
         if is_announced {
-            assert!(done(&cluster, "node reboot node-1 --back-within 5m").contains("may be rebooted now"));
+            assert!(done(&cluster, "node reboot node-1 --by-hand --back-within 5m").contains("may be rebooted now"));
         }
         shut_down(&mut cluster, how);
         assert_eq!(cluster.container("web")["text"], "waits for the return of node-1");

@@ -12,6 +12,7 @@ mod formats;
 mod groups;
 mod help;
 mod configuration;
+mod concurrent_sets;
 mod confirm_down;
 mod exec;
 mod everyday_commands;
@@ -231,7 +232,7 @@ fn node_that_leaves_hands_over_without_a_fence() {
     assert_eq!(before["assignment"]["node"], "node-1");
     let asked = Instant::now();
     let state_dir = cluster.machines[0].state_dir().display().to_string();
-    let left = run("quorate-agent", &["leave", "--state-dir", &state_dir, "--within", "50"], &[]);
+    let left = run("quorate-agent", &["leave", "--state-dir", &state_dir, "--within", "50s"], &[]);
     assert_eq!(left.code, Some(0), "{left:?}");
     assert_eq!(cluster.machines[0].wait_agent(), Some(0), "{}", cluster.machines[0].log());
     let after = until("it runs on the other node", || {

@@ -120,7 +120,7 @@ fn lost_node_gets_one_message_and_its_return_another_through_a_change_of_leader(
         cluster.create(name, json!({ "preferredOwners": [{ "nodes": ["node-2"] }] }));
         cluster.until_runs(name);
     }
-    ctl(&cluster, &["notify", "set", "hook", &format!("http://{}/secret-path", hook.address)]);
+    ctl(&cluster, &["notify", "add", "hook", &format!("http://{}/secret-path", hook.address)]);
     hook.status.store(503, Ordering::Relaxed);
     cluster.machines[1].cut_power();
     until_so("the delivery has failed", || ctl(&cluster, &["notify", "list"]).contains("HTTP status 503"));
@@ -157,7 +157,7 @@ fn refused_message_is_shortened_or_skipped_and_holds_up_no_other() {
     hook.status.store(0, Ordering::Relaxed);
     cluster.create("web", json!({ "preferredOwners": [{ "nodes": ["node-2"] }] }));
     cluster.until_runs("web");
-    ctl(&cluster, &["notify", "set", "hook", &format!("http://{}", hook.address)]);
+    ctl(&cluster, &["notify", "add", "hook", &format!("http://{}", hook.address)]);
     cluster.machines[1].cut_power();
     assert_eq!(hook.message(1)["text"], "critical: node-down; see `quoratectl alarms`");
 
@@ -172,8 +172,8 @@ fn refused_message_is_shortened_or_skipped_and_holds_up_no_other() {
 fn member_without_a_majority_reports_that_and_sends_no_ping() {
     let mut cluster = Cluster::start("notify-alone", 3, "relaxed");
     let (hook, watchdog) = (Receiver::start(http), Receiver::start(http));
-    ctl(&cluster, &["notify", "set", "hook", &format!("http://{}", hook.address), "--severity", "Critical"]);
-    ctl(&cluster, &["notify", "set", "watchdog", &format!("http://{}", watchdog.address), "--ping", "1s"]);
+    ctl(&cluster, &["notify", "add", "hook", &format!("http://{}", hook.address), "--severity", "Critical"]);
+    ctl(&cluster, &["notify", "add", "watchdog", &format!("http://{}", watchdog.address), "--ping", "1s"]);
     assert_eq!(watchdog.message(2)["state"], "ping");
 
     let leader = cluster.leader();
@@ -196,7 +196,8 @@ fn test_message_reaches_a_webhook_a_mail_server_and_a_program() {
     let folder = programs.path().display().to_string();
     let cluster = Cluster::start_with("notify-ways", 1, "relaxed", &["--notify-programs", &folder]);
     let test = |address: &str, options: &[&str]| {
-        ctl(&cluster, &[&["notify", "set", "ops", address], options].concat());
+        try_ctl(&cluster, &["notify", "remove", "ops"]);
+        ctl(&cluster, &[&["notify", "add", "ops", address], options].concat());
         try_ctl(&cluster, &["notify", "test", "ops"])
     };
     let login = format!("{folder}/login");

@@ -69,8 +69,8 @@ fn a_shutdown_waits_for_an_agent_that_is_being_restarted() {
     let state = cluster.machines[0].state_dir().display().to_string();
     let leave = |within| run("quorate-agent", &["leave", "--state-dir", &state, "--within", within], &[]).code;
     std::thread::scope(|scope| {
-        let patient = scope.spawn(|| leave("90"));
-        assert_eq!(leave("1"), Some(1));
+        let patient = scope.spawn(|| leave("90s"));
+        assert_eq!(leave("1s"), Some(1));
         cluster.machines[0].start(&[], &[]);
         assert_eq!(patient.join().expect("no panic"), Some(0));
     });

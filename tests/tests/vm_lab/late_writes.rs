@@ -60,7 +60,7 @@ pub fn cut_that_heals_loses_no_record_on_any_version_of_nfs(lab: &VmLab) {
 #[test]
 #[ignore = "tests/group nfs-releases"]
 fn image_of_a_released_version_is_fenced_from_its_next_start() {
-    releases::each("images of released versions on NFS", |release| {
+    releases::last("images of the last release on NFS", |release| {
         // An emulated machine may need longer than the default lease to start a new agent and its guard.
         let options = Options { released: Some(release.programs.clone()), ..Options::relaxed() };
         // Each lab needs a thread, whose network namespace it replaces.

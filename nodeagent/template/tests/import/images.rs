@@ -402,17 +402,3 @@ fn a_removal_spares_what_its_own_layer_brought() {
     let expected = Tar::default().file("d/upper", b"x").file("d/deep/upper", b"x").end();
     assert_eq!(imported.digest, fixture.import_tar(&expected).expect("imports").digest);
 }
-
-#[test]
-fn files_that_the_volume_will_hide_get_a_note() {
-    for (layer, is_noted) in [
-        (Tar::default().file("data/seed", b"x"), true),
-        (Tar::default().folder("data"), false),
-        (Tar::default().link("data", "/etc"), false),
-    ] {
-        let fixture = Fixture::new();
-        ImageParts::new(&[plain(layer.end())]).write(&fixture.beside("layout"));
-        let imported = fixture.import(fixture.beside("layout")).expect("imports");
-        assert_eq!(imported.notes.iter().any(|note| note.contains("/data")), is_noted, "{imported:?}");
-    }
-}

@@ -68,6 +68,7 @@ pub fn to_agent() -> Vec<ToAgent> {
         spec: SpecDigest(u128::MAX - place as u128),
     };
     let wanted = WantedSpec {
+        volume_access: Default::default(),
         disks: Arc::default(),
         container: ContainerId(1),
         spec: Arc::new(spec()),

@@ -90,6 +90,8 @@ fn containers() -> Vec<Container> {
         node_history: None,
         oom_kills: None,
         last_migration: None,
+        volume: Default::default(),
+        former_templates: Default::default(),
         checks_hold: None,
         deleted_by: None,
     };

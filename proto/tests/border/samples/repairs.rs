@@ -1,4 +1,4 @@
-//! Samples of feature levels 16 and 17: undelete, rescue, forced stops, kills for memory, stalls and holds of checks.
+//! Samples of repairs: undelete, rescue, forced stops, kills for memory, stalls, holds of checks and missing volumes.
 
 use std::sync::Arc;
 
@@ -20,7 +20,26 @@ pub fn commands(node: NodeId, container: ContainerId) -> Vec<Command> {
         Command::BeginJob { container, job: Job::Rescue },
         Command::CreateContainer { spec, annotations: Default::default(), desired: Desired::Running },
     ];
-    repairs.map(Command::Repair).into_iter().chain(others).chain(safe_actions(node, container)).collect()
+    repairs
+        .map(Command::Repair)
+        .into_iter()
+        .chain(others)
+        .chain(safe_actions(node, container))
+        .chain(volumes(node, container))
+        .collect()
+}
+
+fn volumes(node: NodeId, container: ContainerId) -> [Command; 4] {
+    let report =
+        NodeReport { machine: Machine { is_disk_low: true, ..Machine::default() }.into(), ..NodeReport::default() };
+    let missing = Observed::Closed { end: End::VolumeMissing { reason: "there is no area.img".into() } };
+    let reports = [Report { container, epoch: Epoch(6), what: Reported::Observed(missing) }].into();
+    [
+        Command::Repair(RepairCommand::StartAfresh { container }),
+        Command::BeginJob { container, job: Job::Repair },
+        Command::ReportStatus { node, incarnation: Incarnation(9), reports },
+        Command::ReportNode { node, incarnation: Incarnation(9), report: report.into() },
+    ]
 }
 
 fn safe_actions(node: NodeId, container: ContainerId) -> [Command; 4] {

@@ -183,7 +183,7 @@ fn settings_accounts_and_notifications_come_back_but_not_in_a_rehearsal() {
         lab.line("backup schedule --every 7d --at sun02:00+01:00");
         lab.line("cluster secure");
         lab.line("account create alice --role operator");
-        lab.line("notify set ops http://127.0.0.1:9/secret-path --severity critical");
+        lab.line("notify add ops http://127.0.0.1:9/secret-path --severity critical");
         lab.line("cluster settings --handovers 3 --tolerate 0");
         let settings = lab.line("cluster settings")["settings"].take();
         settle(lab);

@@ -104,7 +104,7 @@ fn said(lab: &Lab, line: &str) -> String {
 }
 
 #[track_caller]
-fn refused(lab: &Lab, line: &str, words: &str) {
+pub fn refused(lab: &Lab, line: &str, words: &str) {
     let text = lab.say(&line.split_whitespace().collect::<Vec<_>>()).expect_err(line);
     assert!(text.contains(words), "{line}: {words:?} is not in {text}");
 }

@@ -1,4 +1,4 @@
-//! One odd file costs only itself, and what a backup leaves out is named.
+//! A good backup has every file that is not excluded.
 
 use super::*;
 
@@ -7,29 +7,30 @@ const DEEP: &str = "n=$(printf %0200d 0); for i in $(seq 19); do mkdir -p $n; cd
 
 #[test]
 #[ignore = "tests/group lab-long"]
-fn long_paths_and_huge_holes_cost_only_themselves() {
-    with_vault("backups::odd_files::long_paths_and_huge_holes_cost_only_themselves", 128, |lab| {
+fn long_paths_and_huge_holes_are_saved_or_fail_the_backup() {
+    with_vault("backups::odd_files::long_paths_and_huge_holes_are_saved_or_fail_the_backup", 128, |lab| {
         add_storages(lab);
         run(lab, "web", "--storage shared");
         let tops = "for top in /data/v \"/data/$(printf 'v\\377')\"; do mkdir -p $top; cd $top";
         script(lab, "web", &format!("echo orders >/data/file; {tops}; {DEEP}; echo long >$(printf %0235d 0); done"));
         script(lab, "web", &format!("mkdir /data/w; cd /data/w; {DEEP}; mkdir -p $n/$n; echo lost >$n/$n/file"));
         script(lab, "web", &format!("cd /data/v; {DEEP}; ln 0* /data/zlink"));
-        script(lab, "web", "dd if=/dev/zero of='/etc/last[log]' bs=1 count=1 seek=900G 2>/dev/null");
-        let made = back_up(lab, "web")["made"].take();
-        let left_out = made["leftOut"].as_str().expect("a text");
-        assert!(
-            left_out.contains("\"/etc/last[log]\" (over 8 GiB of holes") && left_out.contains("\"/data/w/000"),
-            "{made}"
-        );
-        assert!(said(lab, "backup status web").contains("its path is too long"));
+        script(lab, "web", "dd if=/dev/zero of='/etc/last[log]' bs=1 count=1 seek=2000G 2>/dev/null");
+        script(lab, "web", "echo young >/data/store.mdb; truncate -s 8G /data/store.mdb");
+        refused(lab, "backup create web", "--exclude`: \"/etc/last[log]\"");
+        lab.line("backup set web --exclude /etc/last[log] --exclude /data/store.mdb");
+        refused(lab, "backup create web", "--exclude`: \"/data/w/000");
+        assert_eq!(backups_of(lab, "web").len(), 0);
+        lab.line("backup set web --exclude /etc/last[log] --exclude /data/w");
+        back_up(lab, "web");
 
         let read = format!("cat /data/file /data/zlink; {tops}; {DEEP}; cat 0*; done");
         for storage in ["shared", "images"] {
             lab.line(&format!("backup restore web --as {storage} --storage {storage}"));
-            assert_eq!(backups_of(lab, "web")[0]["leftOut"], "left out: \"/etc/last[log]\"");
             lab.line(&format!("container start {storage} --wait"));
             assert_eq!(script(lab, storage, &read), "orders\nlong\nlong\nlong\n", "{storage}");
+            let sparse = script(lab, storage, "head -c 6 /data/store.mdb; stat -c %s /data/store.mdb");
+            assert_eq!(sparse, "young\n8589934592\n", "{storage}");
         }
         lab.line("backup restore web --path /data/v --to /v");
         assert_eq!(script(lab, "web", &format!("cd /v; {DEEP}; cat 0*")), "long\n");

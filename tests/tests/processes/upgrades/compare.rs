@@ -4,8 +4,9 @@ use serde_json::Value;
 use tests::processes::number;
 
 /// Values that another moment, another member or an upgrade changes.
-const OF_THE_MOMENT: [&str; 19] = [
+const OF_THE_MOMENT: [&str; 20] = [
     "agentVersion",
+    "alarmKinds",
     "alarms",
     "bytesFree",
     "committedIndex",

@@ -4,11 +4,11 @@ use serde_json::{Value, json};
 use tests::processes::{Cluster, Programs, number, until_so};
 
 use super::clients::told;
-use super::each;
+use super::last;
 
 #[test]
 fn a_client_removes_only_what_it_knows() {
-    each("upgrades::manifests::a_client_removes_only_what_it_knows", |release| {
+    last("upgrades::manifests::a_client_removes_only_what_it_knows", |release| {
         let cluster = Cluster::start("old-manifests", 3, "relaxed");
         cluster.furnish();
         let (member, today) = (&cluster.members[(cluster.leader() + 1) % 3], Programs::default());
@@ -56,7 +56,7 @@ const EVERY_FIELD: &str = include_str!("every_field.json");
 
 #[test]
 fn get_and_apply_of_a_released_client_keep_every_field() {
-    each("upgrades::manifests::get_and_apply_of_a_released_client_keep_every_field", |release| {
+    last("upgrades::manifests::get_and_apply_of_a_released_client_keep_every_field", |release| {
         let mut cluster = Cluster::start("every-field", 1, "relaxed");
         for node in ["node-1", "node-2"] {
             cluster.join(node);

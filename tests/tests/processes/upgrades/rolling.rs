@@ -167,7 +167,7 @@ fn guard_is_replaced_with_a_restart_of_its_machine(cluster: &mut Cluster) {
     let today = Programs::default().path("quorate-guard").canonicalize().expect("a program");
     assert_ne!(program(&cluster.machines[0]), today);
     let state_dir = cluster.machines[0].state_dir().display().to_string();
-    let left = run("quorate-agent", &["leave", "--state-dir", &state_dir, "--within", "50"], &[]);
+    let left = run("quorate-agent", &["leave", "--state-dir", &state_dir, "--within", "50s"], &[]);
     assert_eq!(left.code, Some(0), "{left:?}");
     assert_eq!(cluster.machines[0].wait_agent(), Some(0), "{}", cluster.machines[0].log());
     cluster.machines[0].start(&["--runtime", "auto"], &[]);

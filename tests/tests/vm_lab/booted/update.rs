@@ -1,4 +1,4 @@
-//! Upgrades to today's package as the manual describes them: by `cluster update` from 0.4.0, and by hand from 0.5.0.
+//! Upgrades to today's package as the manual describes them: from the last release, by `cluster update` and by hand.
 
 use tests::processes::{number, releases};
 use tests::vm_lab::at_once;
@@ -6,13 +6,10 @@ use tests::vm_lab::booted::lan::VERSION;
 
 use super::*;
 
-/// The feature level of 0.4.0, the last release whose volumes an upgrade changes.
-const BASELINE: u64 = 15;
-
 #[test]
 #[ignore = "tests/group machines-update"]
 fn update_takes_a_released_cluster_through_packages_and_reboots() {
-    releases::last_up_to(BASELINE, "an update from 0.4.0", |release| {
+    releases::last("an update from the last release", |release| {
         // A lab keeps its thread in its network namespace.
         at_once(&[release], |release| with_machines(3, Installed::Released(release), |lab| update_all(lab)));
     });
@@ -21,7 +18,7 @@ fn update_takes_a_released_cluster_through_packages_and_reboots() {
 #[test]
 #[ignore = "tests/group machines-upgrade"]
 fn site_with_a_mirror_is_upgraded_while_its_containers_run() {
-    releases::last_up_to(16, "an upgrade from 0.5.0", |release| {
+    releases::last("an upgrade from the last release", |release| {
         at_once(&[release], |release| with_machines(3, Installed::Released(release), |lab| upgrade_by_hand(lab)));
     });
 }

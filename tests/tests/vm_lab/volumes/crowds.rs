@@ -1,4 +1,4 @@
-//! Times the failover of 20 containers, beside that of one alone and beside the agent of release 0.4.0, in one run. node-1
+//! Times the failover of 20 containers, beside that of one alone and beside the agent of the last release, in one run. node-1
 //! has today's agent and node-2 the released one, so this also shows that the two work together.
 
 use std::time::{Duration, Instant};
@@ -9,9 +9,6 @@ use tests::vm_lab::hold;
 use super::*;
 
 const CROWD: usize = 20;
-
-/// The feature level of 0.4.0.
-const BASELINE: u64 = 15;
 
 /// Cuts the power of `node`, and returns the time until each writer has written on the other one.
 fn fail_over(lab: &VmLab, node: &str, writers: &[String]) -> Vec<Duration> {
@@ -29,7 +26,6 @@ fn fail_over(lab: &VmLab, node: &str, writers: &[String]) -> Vec<Duration> {
     let back =
         |(name, epoch): (&String, &u64)| Some(lab.records.acks(name).iter().find(|it| it.epoch > *epoch)?.at - cut);
     let mut times = Vec::new();
-    // The released agent takes many minutes on Ceph, and starts them in any order.
     while times.len() < writers.len() {
         let now = || writers.iter().zip(&epochs).filter_map(back).collect::<Vec<_>>();
         times = within(PATIENCE, "another writer is back", || Some(now()).filter(|now| now.len() > times.len()));
@@ -59,7 +55,6 @@ fn crowd_fails_over(storages: Storages, release: &Release) {
             );
         }
         let released = fail_over(lab, "node-1", &writers).into_iter().max().expect("twenty");
-        // On one emulated processor, the released agent would lose its lease in twenty syncs at once.
         lab.upgrade("node-2");
         lab.await_node("node-2");
         writers.iter().for_each(|name| drop(lab.ctl(&format!("container start {name} --wait"))));
@@ -67,12 +62,13 @@ fn crowd_fails_over(storages: Storages, release: &Release) {
         let times = fail_over(lab, "node-2", &writers);
         let (highest, last) = (times[CROWD - 1], *times.iter().max().expect("twenty"));
         println!(
-            "{storages:?}: the highest priority after {highest:.1?}, {:.2} times one alone; the last after {last:.1?}, {:.2} times 0.4.0",
+            "{storages:?}: the highest priority after {highest:.1?}, {:.2} times one alone; the last after {last:.1?}, {:.2} times the last release",
             highest.div_duration_f64(alone),
             last.div_duration_f64(released)
         );
         assert_eq!(times.iter().min(), Some(&highest));
-        assert!(last < released);
+        // Both do the same work, and single runs on emulated machines differ by less than this.
+        assert!(last < released * 3 / 2);
         assert_eq!(writers.iter().find_map(|name| lab.records.disorder(name)), None);
     });
 }
@@ -80,11 +76,11 @@ fn crowd_fails_over(storages: Storages, release: &Release) {
 #[test]
 #[ignore = "tests/group crowds"]
 fn crowd_on_a_mirror_fails_over_by_priority() {
-    releases::last_up_to(BASELINE, "a crowd on a mirror", |release| crowd_fails_over(Storages::Mirror, release));
+    releases::last("a crowd on a mirror", |release| crowd_fails_over(Storages::Mirror, release));
 }
 
 #[test]
 #[ignore = "tests/group crowds"]
 fn crowd_on_ceph_fails_over_by_priority() {
-    releases::last_up_to(BASELINE, "a crowd on Ceph", |release| crowd_fails_over(Storages::Rbd, release));
+    releases::last("a crowd on Ceph", |release| crowd_fails_over(Storages::Rbd, release));
 }

@@ -146,11 +146,11 @@ fn synced_data_outlasts_disks_that_lose_their_cache() {
     );
 }
 
-/// The primary has the agent of 0.5.0, and the secondary leaves out DRBD's flushes.
+/// The primary has the agent of the last release.
 #[test]
 #[ignore = "tests/group mirror-power-cuts"]
-fn synced_data_outlasts_lost_caches_beside_an_agent_that_still_flushes() {
-    releases::last_up_to(16, "power cuts in a pair of two versions", |release| {
+fn synced_data_outlasts_lost_caches_in_a_pair_of_two_versions() {
+    releases::last("power cuts in a pair of two versions", |release| {
         let released = Some(release.programs.clone());
         let options =
             Options { storages: Storages::Mirror, faulty_disks: &FILE_SYSTEMS, released, ..Options::relaxed() };

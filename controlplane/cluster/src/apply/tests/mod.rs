@@ -26,3 +26,4 @@ mod live;
 mod disks;
 mod repairs;
 mod san;
+mod volumes;

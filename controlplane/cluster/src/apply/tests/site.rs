@@ -210,9 +210,11 @@ fn lost_ability_of_the_other_node_is_a_fault_and_an_operators_choice_is_none() {
     let guaranteed = |called| ContainerSpec { class: Class::Guaranteed, ..at(called, &[("lan", None)]) };
     let web = story.run(guaranteed("web"));
     let (own, other) = if story.on(web) == Some(N1) { (N1, N2) } else { (N2, N1) };
-    story.run(ContainerSpec { possible_owners: [own].into(), ..guaranteed("bound") });
     let alone = |story: &TestCluster| {
-        without_standby(&story.state).iter().map(|it| (it.container.to_string(), it.is_fault)).collect::<Vec<_>>()
+        without_standby(&story.state, |_| true)
+            .iter()
+            .map(|it| (it.container.to_string(), it.is_fault))
+            .collect::<Vec<_>>()
     };
     assert_eq!(alone(&story), []);
     reports(&mut story, other, drops_frames);
@@ -220,6 +222,9 @@ fn lost_ability_of_the_other_node_is_a_fault_and_an_operators_choice_is_none() {
     reports(&mut story, other, |_| {});
     story.done(Command::SetNodeIntent { node: other, intent: IntentOrder::Cordon });
     assert_eq!(alone(&story), [("web".into(), false)]);
+    story.done(Command::SetNodeIntent { node: other, intent: IntentOrder::Uncordon });
+    story.run(ContainerSpec { possible_owners: [own].into(), ..guaranteed("bound") });
+    assert_eq!(alone(&story), [("bound".into(), false)]);
 }
 
 #[test]
