@@ -13,7 +13,7 @@ const ENUMS = ['class', 'condition', 'onQuorumLoss', 'protocol', 'role', 'kind',
 /** Fields where 0 is not the same as unset. */
 const ZERO_COUNTS = ['priority', 'max', 'stopGraceMs', 'graceMs', 'weight', 'drainMs', 'failbackAfterMs'];
 /** @type {[RegExp, Record<string, number>][]} */
-const UNITS = [[/Bytes$/, { TiB: 2 ** 40, GiB: 2 ** 30, MiB: 2 ** 20, KiB: 1024, B: 1 }], [/Ms$/, { h: 36e5, m: 6e4, s: 1000, ms: 1 }]];
+const UNITS = [[/Bytes$/, { TiB: 2 ** 40, GiB: 2 ** 30, MiB: 2 ** 20, KiB: 1024, B: 1 }], [/Ms$/, { h: 36e5, min: 6e4, s: 1000, ms: 1 }]];
 
 /** Returns the manifest of one object. @param {string} kind @param {object} spec */
 export const yaml = (kind, spec) => `${lines({ [kind === 'backups' ? 'backupTargets' : kind]: [spec] }).join('\n')}\n`;

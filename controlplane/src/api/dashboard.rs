@@ -158,7 +158,7 @@ fn judge(active: &ActiveMember, state: &State, alarms: &[Alarm], overview: &mut 
         node_faults: state.nodes().filter_map(first_fault).collect(),
         is_shut_down: state.shutdown().is_some_and(|shutdown| shutdown.stopped.is_some()),
         missing: state.containers().filter_map(missing).collect(),
-        without_standby: active.handle.without_standby(),
+        without_standby: active.handle.without_standby_in(state),
     };
     overview.verdict = Some(super::verdict::judge(overview, alarms, &evidence));
 }

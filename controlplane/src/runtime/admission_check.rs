@@ -31,11 +31,13 @@ pub struct AdmissionCheck {
     jobs: Sender<Job>,
     last: Arc<AtomicU64>,
     cover: watch::Receiver<Cover>,
+    fences: Fences,
 }
 
 /// The result of the last look at what the loss of a node would leave without a place.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Cover {
+    revision: Revision,
     gap: Option<Gap>,
     without_standby: Arc<[NoStandby]>,
 }
@@ -70,7 +72,7 @@ impl AdmissionCheck {
         let ((jobs, queue), (told, cover)) = (channel(), watch::channel(Cover::default()));
         let mut thread = Weighing {
             view,
-            fences,
+            fences: fences.clone(),
             queue,
             told,
             waiting: VecDeque::new(),
@@ -81,7 +83,7 @@ impl AdmissionCheck {
         // A panic in one check must not end all checks. The commands of that check are let through.
         let run = move || while catch_unwind(AssertUnwindSafe(|| thread.turn())).unwrap_or(true) {};
         thread::Builder::new().name("admission".into()).spawn(run).expect("a thread can be started at start-up");
-        AdmissionCheck { jobs, last: Arc::default(), cover }
+        AdmissionCheck { jobs, last: Arc::default(), cover, fences }
     }
 
     /// Reserves room for `command`. Errs with the gap that it would open. Returns `None` if nobody could check.
@@ -99,6 +101,15 @@ impl AdmissionCheck {
 
     pub fn without_standby(&self) -> Arc<[NoStandby]> {
         Arc::clone(&self.cover.borrow().without_standby)
+    }
+
+    /// As [`Self::without_standby`], and those that `state` has assigned since the last check.
+    pub fn without_standby_in(&self, state: &cluster::State) -> Arc<[NoStandby]> {
+        let Cover { revision, without_standby: known, .. } = self.cover.borrow().clone();
+        let mut all = without_standby(state, revision, |node| self.fences.has_method_for(node));
+        let moved: std::collections::BTreeSet<_> = all.iter().map(|it| it.container.clone()).collect();
+        all.splice(..0, known.iter().filter(|it| !moved.contains(&it.container)).cloned());
+        all.into()
     }
 }
 
@@ -180,8 +191,9 @@ impl Weighing {
         }
         // Only the leader raises the alarms.
         let cover = view.leads.then(|| Cover {
+            revision: state.revision(),
             gap: gap(state),
-            without_standby: without_standby(state, |node| self.fences.has_method_for(node)).into(),
+            without_standby: without_standby(state, Revision(0), |node| self.fences.has_method_for(node)).into(),
         });
         self.told.send_replace(cover.unwrap_or_default());
         // In a large cluster the looks take at most a fifth of this thread.

@@ -346,6 +346,11 @@ impl Handle {
         self.admission_check.without_standby()
     }
 
+    /// The same, with those that `state` has assigned since.
+    pub fn without_standby_in(&self, state: &cluster::State) -> Arc<[cluster::query::placement::NoStandby]> {
+        self.admission_check.without_standby_in(state)
+    }
+
     /// As `propose`, without waiting: the answer arrives on `answers` under `number`. `place` is the room reserved for
     /// the command, if it needs any.
     pub fn submit(

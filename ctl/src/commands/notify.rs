@@ -189,7 +189,7 @@ fn targets(targets: &[v1::NotificationTarget]) -> String {
         vec![it.name.clone(), it.destination.clone(), gets, state]
     };
     if targets.is_empty() {
-        return "there are no notification targets; `quoratectl notify set` adds one".to_owned();
+        return "there are no notification targets; `quoratectl notify add` adds one".to_owned();
     }
     table(&["name", "destination", "gets", "state"], targets.iter().map(row))
 }

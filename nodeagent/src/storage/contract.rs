@@ -95,7 +95,14 @@ impl Engine for Files {
         Ok(fs::create_dir_all(&self.0)?)
     }
 
-    fn open(&self, volume: VolumeId, turn: u64, bytes: u64, _: &Progress) -> Result<Opened, StorageError> {
+    fn open(
+        &self,
+        volume: VolumeId,
+        turn: u64,
+        bytes: u64,
+        _: cluster::VolumeAccess,
+        _: &Progress,
+    ) -> Result<Opened, StorageError> {
         self.check()?;
         let file = File::options().read(true).write(true).create(true).truncate(false).open(self.file(volume))?;
         file.set_len(bytes.max(file.metadata()?.len()))?;

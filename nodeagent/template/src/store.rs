@@ -29,9 +29,9 @@ const MANIFEST: &str = "manifest.json";
 const ORIGINS: &str = "origins";
 /// File in a template's folder that identifies the import that brought it last.
 const CLAIM: &str = "claim";
-/// File that is locked while a template is claimed or discarded, so that the two cannot overlap.
 /// File beside a template that has failed its last verification. Nobody uses that copy, and an import replaces it.
 const DAMAGED: &str = "damaged";
+/// File that is locked while a template is claimed or discarded, so that the two cannot overlap.
 const LOCK: &str = ".lock";
 const FORMAT: u32 = 1;
 /// Maximum number of differences to list.
@@ -139,6 +139,8 @@ impl Store {
         let (compared, mark) = (self.compare(digest, meter), self.place(digest).join(DAMAGED));
         match &compared {
             Ok(_) if mark.exists() => fs::remove_file(&mark).map_err(ImportError::io("remove", &mark))?,
+            // A file that cannot be read now may be sound.
+            Err(ImportError::Entry { source: crate::error::EntryError::Io { .. }, .. }) => {}
             // The mark is empty, so that it fits on a full storage.
             Err(ImportError::TemplateDamaged { .. } | ImportError::Entry { .. }) if !mark.exists() => {
                 write_file(&mark, &[])?;

@@ -39,6 +39,8 @@ pub struct Episode {
     actions: usize,
     /// Nodes whose containers have a reason to move.
     touched: BTreeSet<NodeId>,
+    /// The nodes that have lost the containers' network. That is a cause for a restart only if it hits one alone.
+    without_network: BTreeSet<NodeId>,
     /// Machines that were switched off or cut off.
     away: BTreeSet<Site>,
     /// Something has failed, or a deadline may stop everything.
@@ -76,6 +78,10 @@ impl World {
             }
             Action::Trouble(Trouble::Crashes(_, site)) => {
                 episode.touched.extend(node(site));
+                episode.has_fault = true;
+            }
+            Action::LoseNetwork { at, .. } => {
+                episode.without_network.extend(node(at));
                 episode.has_fault = true;
             }
             Action::Ask { ask: Ask::Externals(ExternalsAsk::Rename { .. }), .. } => {}
@@ -190,6 +196,7 @@ impl World {
             was_rebalancing,
             actions: 0,
             touched,
+            without_network: BTreeSet::new(),
             away,
             has_fault: false,
             only_cuts: true,
@@ -280,6 +287,7 @@ fn without_cause(episode: &Episode, was_all_away: bool, container: &Container) -
         _ if must_thaw => format!("{name} was restarted although no other node could take it"),
         _ if is_left_alone => format!("{name} was restarted although it is on hold"),
         _ if may_fail_back || episode.touched.contains(&from) => return None,
+        _ if episode.without_network == [from].into() && !before.spec.networks.is_empty() => return None,
         _ => format!("{name} was restarted although nothing happened to {from}"),
     };
     Some(("NoCause", what))

@@ -94,6 +94,9 @@ impl Step<'_> {
                 fits(&from, snapshot)?;
                 Some(snapshot.epoch)
             }
+            None if from.volume == crate::VolumeState::Missing => {
+                return Err(wrong_state(format!("the volume of {} is missing; clone a snapshot", from.spec.name)));
+            }
             None => {
                 self.at_rest(&from)?;
                 None

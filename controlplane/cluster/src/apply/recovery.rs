@@ -76,9 +76,10 @@ pub fn recover(state: &State, recovery: &Recovery) -> Result<State, CannotRecove
     let membership = Membership { term: *term, index: revision.0, voters, ..Membership::default() };
     let voided = |(id, node): (&NodeId, &Arc<Node>)| (*id, Arc::new(void(node, *logs, revision)));
     let nodes: OrdMap<NodeId, Arc<Node>> = persistent.nodes.iter().map(voided).collect();
+    let knows_volumes = state.has_level(crate::level::V0_7);
     let carried = |(id, container): (&ContainerId, &Arc<Container>)| {
         let node = container.assignment().and_then(|assignment| nodes.get(&assignment.node));
-        (*id, Arc::new(carried_over(container, node.and_then(|node| fenced_as(node)), jump)))
+        (*id, Arc::new(carried_over(container, node.and_then(|node| fenced_as(node)), jump, knows_volumes)))
     };
     let keeps_hint = persistent.feature_level >= crate::level::WAYS_BACK;
     let containers = persistent.containers.iter().map(carried).collect();
@@ -101,7 +102,7 @@ pub fn recover(state: &State, recovery: &Recovery) -> Result<State, CannotRecove
             .deleted
             .iter()
             .map(|(id, it)| {
-                let container = Arc::new(carried_over(&it.container, None, jump));
+                let container = Arc::new(carried_over(&it.container, None, jump, knows_volumes));
                 let mirror = it.mirror.as_ref().map(|mirror| Arc::new(in_doubt(mirror, *logs, revision, keeps_hint)));
                 (*id, Arc::new(crate::DeletedContainer { container, mirror, ..(**it).clone() }))
             })
@@ -163,10 +164,14 @@ fn fenced_as(node: &Node) -> Option<Incarnation> {
 }
 
 /// Returns the container without its handover. What the handover had not finished, a receipt will finish.
-fn carried_over(container: &Container, fencing: Option<Incarnation>, jump: u64) -> Container {
+fn carried_over(container: &Container, fencing: Option<Incarnation>, jump: u64, knows_volumes: bool) -> Container {
     let mut container = container.clone();
     if planted!("epochs-not-raised") {
         return container;
+    }
+    // Its epoch will no longer show that it has never run. If the lost part of the log has started it, its volume is used.
+    if container.epoch == Epoch(0) && knows_volumes {
+        container.volume = crate::VolumeState::Blank;
     }
     container.epoch = Epoch(container.epoch.0 + jump);
     let order = order_for(&container);

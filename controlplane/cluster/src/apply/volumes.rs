@@ -32,8 +32,10 @@ impl Step<'_> {
             Observed::Starting | Observed::Running | Observed::Stopping => return container.volume,
             Observed::Closed { end } => end,
         };
+        // The first such report after `start_afresh` may be that of a start which was under way.
+        let is_just_given_up = container.volume == VolumeState::Blank && container.failure_history().start_retries == 0;
         match (end, container.job.as_deref()) {
-            (End::VolumeMissing { .. }, _) if container.volume != VolumeState::Blank => VolumeState::Missing,
+            (End::VolumeMissing { .. }, _) if !is_just_given_up => VolumeState::Missing,
             (End::Done { .. }, Some(job)) if container.volume != VolumeState::Blank || self.brings_files(job) => {
                 VolumeState::Used
             }
@@ -83,7 +85,7 @@ impl Step<'_> {
             return Err(wrong_state(format!("the volume of {name} is not known to be missing; start it as usual")));
         }
         self.set_desired(id, Desired::Running)?;
-        let container = self.container(id)?;
+        let container = self.container(id)?.with_failure_history(|history| history.start_retries = 0);
         self.put(Container { volume: VolumeState::Blank, ..container });
         Ok(super::Done::Container(id))
     }

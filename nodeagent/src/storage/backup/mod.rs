@@ -108,6 +108,8 @@ pub struct Made {
     pub added_bytes: u64,
     pub pause_ms: u64,
     pub is_smeared: bool,
+    /// Always empty. An agent of 0.6.0 runs this program until it is restarted, and needs the key.
+    pub left_out: String,
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -36,6 +36,8 @@ const SUPERBLOCK_AT: u64 = 1024;
 const MAGIC: u16 = 0xEF53;
 /// Flag in `s_feature_incompat`: the journal has to be replayed. So the file system is mounted, or was when its machine died.
 const RECOVER: u32 = 0x4;
+/// Flag in `s_feature_incompat`: multi-mount protection.
+const MMP: u32 = 0x100;
 /// Flag in `s_state`: the kernel found errors while it was mounted.
 const FAULTY: u8 = 0x2;
 /// `EXT4_IOC_RESIZE_FS`, with the new number of blocks.
@@ -52,6 +54,8 @@ pub struct Superblock {
     pub closed: bool,
     /// The file system must be repaired before it is mounted.
     pub faulty: bool,
+    /// It has multi-mount protection.
+    pub protected: bool,
     pub block_bytes: u64,
     pub blocks: u64,
     pub uuid: u128,
@@ -89,6 +93,7 @@ impl Superblock {
         Some(Superblock {
             closed: wide(0x60)? & RECOVER == 0,
             faulty: bytes[0x3A] & FAULTY != 0,
+            protected: wide(0x60)? & MMP != 0,
             block_bytes: 1024_u64.checked_shl(wide(0x18)?)?,
             // The upper half is zero in file systems without the feature `64bit`.
             blocks: u64::from(wide(0x150)?) << 32 | u64::from(wide(0x4)?),
@@ -318,7 +323,8 @@ mod tests {
         bytes[0x38..0x3A].copy_from_slice(&MAGIC.to_le_bytes());
         bytes[0x4..0x8].copy_from_slice(&65_536_u32.to_le_bytes());
         bytes[0x18] = 2;
-        let mut found = Superblock { closed: true, faulty: false, block_bytes: 4096, blocks: 65_536, uuid: 0 };
+        let mut found =
+            Superblock { closed: true, faulty: false, protected: false, block_bytes: 4096, blocks: 65_536, uuid: 0 };
         assert_eq!(Superblock::parse(&bytes), Some(found));
         (bytes[0x60], bytes[0x3A]) = (0x46, 3);
         (found.closed, found.faulty) = (false, true);

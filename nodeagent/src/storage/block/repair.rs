@@ -75,6 +75,10 @@ pub fn mount(device: &Path, options: &[&str], attributes: MountAttrFlags) -> Res
 /// Runs e2fsck, which gives `answers` to its own questions.
 fn check(device: &Path, superblock: Option<Superblock>, answers: &str, progress: &Progress) -> Result<()> {
     progress.waits_for("e2fsck, which checks a file system");
+    // The next two steps would write beside a node that still has it mounted.
+    if superblock.is_some_and(|superblock| superblock.protected) {
+        ext4::run("dumpe2fs", &["-m".into()], device, 0).map_err(as_damage)?;
+    }
     if let Some(superblock) = superblock.filter(|superblock| !superblock.closed) {
         without_lost_writes(device, || replay_journal(device, &superblock))??;
     }
@@ -86,16 +90,19 @@ fn check(device: &Path, superblock: Option<Superblock>, answers: &str, progress:
         // The storage has filled meanwhile, and e2fsck may have marked half a repair as done.
         let _ = ext4::run("tune2fs", &["-E".into(), "force_fsck".into()], device, 0);
     }
-    checked?.map_err(|error| match error {
+    checked?.map_err(as_damage)
+}
+
+fn as_damage(error: StorageError) -> StorageError {
+    match error {
         StorageError::Tool { tool, output } => StorageError::Damaged(format!("{tool}: {output}")),
         error => error,
-    })
+    }
 }
 
 /// Lets the kernel replay the journal. It empties the journal only after every block is written.
 fn replay_journal(device: &Path, superblock: &Superblock) -> Result<()> {
-    // With errors, a writable mount drops the list of orphans, and `e2fsck -p` then gives up. Without errors it is the
-    // better one, because only it obeys multi-mount protection.
+    // With errors, a writable mount drops the list of orphans, and `e2fsck -p` then gives up.
     let options: &[&str] = if superblock.faulty { &["ro"] } else { &[] };
     // A file system that the kernel refuses is left to e2fsck.
     drop(ext4::try_mount(device, options, MountAttrFlags::empty()));

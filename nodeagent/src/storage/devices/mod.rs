@@ -19,7 +19,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use cluster::agent::{AreaJob, AreaOperation, JobOrder};
-use cluster::{AreaMethod, ContainerId, DiskId, LateWrites, Storage, VolumeId};
+use cluster::{AreaMethod, ContainerId, DiskId, LateWrites, Storage, VolumeAccess, VolumeId};
 use guard::containment::Writes;
 use proto::wire::{AreaFound, OrphansFound};
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use self::mounts::{Key, Want};
 pub(super) use self::rbd::Rbd;
 use super::backup;
-use super::block::{Access, Source, image};
+use super::block::{Source, image};
 use super::claims::Claim;
 use super::disks::program::Operation;
 use super::driver::{Health, StorageDriver, Storages, VolumeSpec, template_folder};
@@ -62,8 +62,15 @@ pub trait Engine: Send + Sync {
     }
 
     /// Returns the device for writing. No holder of an earlier turn can write to it afterwards. A new one is all zeros,
-    /// or has a new file system if the result has a ticket.
-    fn open(&self, volume: VolumeId, turn: u64, bytes: u64, progress: &Progress) -> Result<Opened>;
+    /// or has a new file system if the result has a ticket. With `Seed`, a lost one may be made again.
+    fn open(
+        &self,
+        volume: VolumeId,
+        turn: u64,
+        bytes: u64,
+        access: VolumeAccess,
+        progress: &Progress,
+    ) -> Result<Opened>;
 
     /// Passes a device that is open on to a later turn. Returns false if another node has had it meanwhile.
     fn renew(&self, volume: VolumeId, opened: &mut Opened, turn: u64) -> Result<bool>;
@@ -155,7 +162,7 @@ impl Devices {
         Ok(self.folder_at(&top.step(format_args!("storage {}", self.storage.name))?))
     }
 
-    fn hold(&self, claim: &Claim, access: Access, needs_room: bool) -> Result<Folder> {
+    fn hold(&self, claim: &Claim, access: VolumeAccess, needs_room: bool) -> Result<Folder> {
         let user = leaf(claim.container, claim.epoch);
         let want = Want { user: &user, turn: Some(turn_of(claim.epoch.0)), bytes: 0, needs_room, access };
         self.attach(&self.key(claim.container, false), &want)
@@ -199,7 +206,7 @@ impl StorageDriver for Devices {
     }
 
     fn take(&self, claim: &Claim, spec: &VolumeSpec) -> Result<Volume> {
-        let mut volume = self.hold(claim, spec.access.into(), false)?.take(claim, spec)?;
+        let mut volume = self.hold(claim, spec.access, false)?.take(claim, spec)?;
         volume.writes = Writes::Fenced;
         Ok(volume)
     }
@@ -207,7 +214,7 @@ impl StorageDriver for Devices {
     fn take_for_job(&self, claim: &Claim, spec: &VolumeSpec, job: &AreaJob) -> Result<(jobs::JobPlan, Writes)> {
         // A restore from a backup needs none of the old files.
         let is_retrieve = matches!(job.operation, AreaOperation::Retrieve { .. });
-        let access = if is_retrieve { Access::Create } else { spec.access.into() };
+        let access = if is_retrieve { VolumeAccess::Seed } else { spec.access };
         let (plan, _) = self.hold(claim, access, true)?.take_for_job(claim, spec, job)?;
         let user = leaf(claim.container, claim.epoch);
         let source = job.source.as_ref().map(|loan| self.storages.mounts.lend(&self.storages, loan, &user, false));
@@ -259,13 +266,14 @@ impl StorageDriver for Devices {
 
     fn take_disk(&self, user: &str, disk: DiskId, bytes: u64, claim: Option<&Claim>) -> Result<(Source, Writes)> {
         let turn = Some(claim.map_or(0, |claim| turn_of(claim.epoch.0)));
-        let want = Want { user, turn, bytes: 0, needs_room: false, access: Access::Create };
+        let want = Want { user, turn, bytes: 0, needs_room: false, access: VolumeAccess::Create };
         let (source, _) = self.attach(&self.key(disk, claim.is_none()), &want)?.take_disk(user, disk, bytes, claim)?;
         Ok((source, Writes::Fenced))
     }
 
     fn take_disk_for_job(&self, user: &str, disk: DiskId, job: JobOrder, claim: Option<&Claim>) -> Result<Operation> {
-        let want = Want { user, turn: Some(turn_of(job.number)), bytes: 0, needs_room: true, access: Access::Create };
+        let want =
+            Want { user, turn: Some(turn_of(job.number)), bytes: 0, needs_room: true, access: VolumeAccess::Create };
         let mut operation = self.attach(&self.key(disk, false), &want)?.take_disk_for_job(user, disk, job, claim)?;
         if let Operation::Job { room, .. } = &mut operation {
             *room = self.room(disk.into());

@@ -12,7 +12,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use cluster::agent::{Loan, WatchedVolume};
-use cluster::{Name, Storage, VolumeId};
+use cluster::{Name, Storage, VolumeAccess, VolumeId};
 use rustix::fs::CWD;
 use rustix::mount::{MountAttrFlags, MoveMountFlags, move_mount};
 use serde::{Deserialize, Serialize};
@@ -65,7 +65,7 @@ pub struct Want<'a> {
     /// It waits until the file system has grown.
     pub needs_room: bool,
     /// Whether a file system may be made or must be repaired, if the volume is not mounted yet.
-    pub access: Access,
+    pub access: VolumeAccess,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -241,7 +241,7 @@ impl Mounts {
     pub fn lend(&self, storages: &Storages, loan: &Loan, user: &str, needs_room: bool) -> Result<PathBuf> {
         let key = Key { storage: loan.storage.name.clone(), volume: loan.volume, is_read_only: false };
         let turn = loan.after.map(|number| turn_of(number) + 1);
-        let want = Want { user, turn, bytes: loan.bytes, needs_room, access: Access::Create };
+        let want = Want { user, turn, bytes: loan.bytes, needs_room, access: VolumeAccess::Create };
         Ok(self.attach(storages, &loan.storage, &key, &want).step(format_args!("storage {}", key.storage))?)
     }
 
@@ -310,12 +310,17 @@ impl Mounts {
             let (opened, _device) = match (key.is_read_only, self.room_of(&mount, key)) {
                 (true, _) => engine.open_read_only(key.volume)?,
                 (false, 0) => return Err(StorageError::NotAssigned),
-                (false, bytes) => (engine.open(key.volume, turn, bytes, progress)?, None),
+                (false, bytes) => (engine.open(key.volume, turn, bytes, want.access, progress)?, None),
             };
             let mut note = Note { storage: storage.clone(), volume: key.volume, opened, bytes: 0, layer: None };
             // Without a note, nothing else would give the device back.
             write_note(&mount, &note).inspect_err(|_| drop(engine.close(key.volume, &note.opened)))?;
-            mount_device(&mount, &mut note, if key.is_read_only { Access::Read } else { want.access }, progress)?;
+            mount_device(
+                &mount,
+                &mut note,
+                if key.is_read_only { Access::Read } else { want.access.into() },
+                progress,
+            )?;
             write_note(&mount, &note)?;
             // From here on the layer is measured, which also counts the requests that a frozen device keeps out.
             self.gauges.forget(&mount);
@@ -554,7 +559,10 @@ fn mount_device(mount: &Path, note: &mut Note, access: Access, progress: &Progre
     // On a LUN a new volume has the blocks of earlier ones, so its engine has formatted it.
     let began_as_zeros = !note.storage.kind.is_san();
     let superblock = Superblock::find(&file)?;
-    if superblock.is_none() && access == Access::Create && began_as_zeros && !ext4::has_spare_superblock(&file)? {
+    if superblock.is_none() && !is_read_only && began_as_zeros && !ext4::has_spare_superblock(&file)? {
+        if access != Access::Create {
+            return Err(StorageError::VolumeMissing("file system on its device".to_owned()));
+        }
         ext4::format(device, &Format { grows_from: Some(bytes), is_zeroed: true, ..Format::default() })?;
     }
     let growth = match is_read_only {

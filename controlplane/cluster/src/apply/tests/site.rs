@@ -211,7 +211,7 @@ fn lost_ability_of_the_other_node_is_a_fault_and_an_operators_choice_is_none() {
     let web = story.run(guaranteed("web"));
     let (own, other) = if story.on(web) == Some(N1) { (N1, N2) } else { (N2, N1) };
     let alone = |story: &TestCluster| {
-        without_standby(&story.state, |_| true)
+        without_standby(&story.state, Revision(0), |_| true)
             .iter()
             .map(|it| (it.container.to_string(), it.is_fault))
             .collect::<Vec<_>>()

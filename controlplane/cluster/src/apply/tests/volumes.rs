@@ -72,6 +72,25 @@ fn only_an_operator_starts_it_afresh_and_only_if_its_volume_is_missing() {
 }
 
 #[test]
+fn alarm_returns_if_no_new_volume_can_be_made() {
+    let mut story = TestCluster::with_nodes(2);
+    let web = story.run(spec("web"));
+    story.lose(story.on(web).expect("it runs"));
+    story.plan();
+    misses_volume(&mut story, web);
+    story.done(Command::Repair(RepairCommand::StartAfresh { container: web }));
+    for alarms in [0, 1] {
+        story.pass(Span::seconds(160));
+        story.plan();
+        misses_volume(&mut story, web);
+        assert_eq!(missing::alarms(&story.state).count(), alarms);
+    }
+    story.done(Command::SetDesired { container: web, desired: Desired::Stopped });
+    let clone = Command::CloneContainer { source: web, snapshot: None, name: name("copy") };
+    assert!(story.refused(clone).to_string().contains("is missing"));
+}
+
+#[test]
 fn storage_with_the_last_copy_of_a_template_stays() {
     let mut story = TestCluster::with_nodes(1);
     for storage in ["one", "two"] {
@@ -112,7 +131,7 @@ fn every_reason_against_a_failover_by_itself_is_named() {
             change: ChangeOfSpec::AtNextStart,
             if_revision: None,
         });
-        let found = without_standby(&story.state, |_| has_power_switch);
+        let found = without_standby(&story.state, Revision(0), |_| has_power_switch);
         assert_eq!(found.len(), usize::from(words.is_some()), "{found:?}");
         assert!(words.is_none_or(|words| found[0].reason.contains(words)), "{found:?}");
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::Rejection;
 use super::rules::PlacementRequest;
 use crate::model::container::{Assignment, Class, Container, Desired, OnQuorumLoss, Order};
-use crate::model::ids::{Name, NodeId};
+use crate::model::ids::{Name, NodeId, Revision};
 use crate::model::node::Node;
 use crate::query::groups::runs_on;
 use crate::state::State;
@@ -30,10 +30,11 @@ enum Obstacle {
     Fault,
 }
 
-/// Returns them by id. `has_power_switch` tells whether the leader can switch a node off.
-pub fn without_standby(state: &State, has_power_switch: impl Fn(&Node) -> bool) -> Vec<NoStandby> {
+/// Returns those that were assigned `after` a revision, by id. `has_power_switch` tells whether the leader can switch a
+/// node off.
+pub fn without_standby(state: &State, after: Revision, has_power_switch: impl Fn(&Node) -> bool) -> Vec<NoStandby> {
     let check = |container: &Arc<Container>| {
-        let held = container.assignment().filter(|held| held.order == Order::Run)?;
+        let held = container.assignment().filter(|held| held.order == Order::Run && held.since > after)?;
         let found = |is_fault, reason| NoStandby { container: container.spec.name.clone(), is_fault, reason };
         // Such a container would not start again anywhere, whatever its class.
         if let Some(reason) = unknown_dependency(state, container) {

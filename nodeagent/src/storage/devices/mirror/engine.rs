@@ -280,7 +280,14 @@ impl Engine for Mirrored {
 
     /// Waits until this node's copy is primary. `turn` is only passed on, because the log already decides which node
     /// may write to a mirror.
-    fn open(&self, volume: VolumeId, turn: u64, _bytes: u64, progress: &Progress) -> Result<Opened> {
+    fn open(
+        &self,
+        volume: VolumeId,
+        turn: u64,
+        _bytes: u64,
+        _access: cluster::VolumeAccess,
+        progress: &Progress,
+    ) -> Result<Opened> {
         progress.waits_for("the cluster to confirm that its copy on this node is current");
         let mirrors = &self.storages.mirrors;
         mirrors.update(|shared| {

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster::{ClusterId, Name, Storage, VolumeId};
+use cluster::{ClusterId, Name, Storage, VolumeAccess, VolumeId};
 use decide::holders::{self, Register};
 use proto::wire::AreaFound;
 
@@ -191,7 +191,7 @@ impl Rbd {
     }
 
     fn holders(&self, volume: VolumeId) -> Holders<'_> {
-        Holders { rbd: self, image: self.image(volume), bytes: 0 }
+        Holders { rbd: self, image: self.image(volume), bytes: 0, access: VolumeAccess::Open }
     }
 
     /// Errs if the device is in another pool, or in another Ceph, than the cluster knows. Returns the mark.
@@ -231,6 +231,7 @@ struct Holders<'a> {
     image: String,
     /// The size of the image, if it has to be made.
     bytes: u64,
+    access: VolumeAccess,
 }
 
 impl Holders<'_> {
@@ -260,11 +261,17 @@ impl Register for Holders<'_> {
     }
 
     fn create(&self) -> Result<()> {
-        self.rbd.create(&self.image, self.bytes, WITHIN)
+        // The register of a used volume may be lost with its image.
+        if self.access.may_create() { self.rbd.create(&self.image, self.bytes, WITHIN) } else { Ok(()) }
     }
 
     fn map(&self) -> Result<(PathBuf, String)> {
-        let device = self.rbd.map(&self.image, &[], WITHIN).map_err(|error| match error {
+        let map = || self.rbd.map(&self.image, &[], WITHIN);
+        // The register knows of an image, but its files are given up.
+        let is_given_up = |error: &StorageError| is_missing(error) && self.access == VolumeAccess::Seed;
+        let mapped =
+            map().or_else(|error| if is_given_up(&error) { self.create().and_then(|()| map()) } else { Err(error) });
+        let device = mapped.map_err(|error| match error {
             _ if is_missing(&error) => StorageError::VolumeMissing(format!("image {}/{}", self.rbd.pool, self.image)),
             error => error,
         })?;
@@ -282,7 +289,7 @@ impl Register for Holders<'_> {
         // The start of the container comes first. The next holder removes what is left.
         std::thread::spawn(move || {
             std::thread::sleep(ANSWERS_WITHIN);
-            let holders = Holders { rbd: &rbd, image, bytes: 0 };
+            let holders = Holders { rbd: &rbd, image, bytes: 0, access: VolumeAccess::Open };
             keys.iter().try_for_each(|key| holders.set_key(key, false, WITHIN))
         });
     }
@@ -305,11 +312,18 @@ impl Engine for Rbd {
         self.probe_pool(health)
     }
 
-    fn open(&self, volume: VolumeId, turn: u64, bytes: u64, progress: &Progress) -> Result<Opened> {
+    fn open(
+        &self,
+        volume: VolumeId,
+        turn: u64,
+        bytes: u64,
+        access: VolumeAccess,
+        progress: &Progress,
+    ) -> Result<Opened> {
         progress.waits_for("Ceph, which blocklists the earlier holders of its image");
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         let _taking = Taking::begin(&self.storage, TAKEN_AT_ONCE * processors);
-        let holders = Holders { bytes, ..self.holders(volume) };
+        let holders = Holders { bytes, access, ..self.holders(volume) };
         // An agent may have ended between a mapping and its note.
         self.devices_of(&holders.image).iter().filter(|device| is_writable(device)).for_each(|it| drop(unmap(it)));
         let device = holders::take(&holders, turn)?.ok_or(StorageError::TakenMeanwhile)?;

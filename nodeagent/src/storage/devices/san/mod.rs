@@ -20,7 +20,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster::{LabelledVolume, Lun, Name, Storage, UsePurpose, UseStage, VolumeId};
+use cluster::{LabelledVolume, Lun, Name, Storage, UsePurpose, UseStage, VolumeAccess, VolumeId};
 use proto::wire::{AreaFound, DescribedVolume, OrphansFound};
 
 use self::device::open_direct;
@@ -158,7 +158,14 @@ impl Engine for San {
         Ok(())
     }
 
-    fn open(&self, volume: VolumeId, turn: u64, bytes: u64, progress: &Progress) -> Result<Opened> {
+    fn open(
+        &self,
+        volume: VolumeId,
+        turn: u64,
+        bytes: u64,
+        _access: VolumeAccess,
+        progress: &Progress,
+    ) -> Result<Opened> {
         let link = self.link()?;
         let own_turn = link.turn(volume)?;
         let held = own_turn.take(UsePurpose::Mount, bytes, Some(progress))?;
@@ -167,7 +174,12 @@ impl Engine for San {
             if !found.is_reserved || !found.keys.contains(&held.gate.key) {
                 return Err(SanError::NotFenced.into());
             }
-            self.volume(&held).open(bytes)
+            self.volume(&held).open(bytes).map_err(|error| match error {
+                StorageError::San(SanError::VolumeLost) => {
+                    StorageError::VolumeMissing("whole volume on the LUN; restore a backup with --as".to_owned())
+                }
+                error => error,
+            })
         };
         let device = open().inspect_err(|_| drop(own_turn.release(held.grant.ticket, UseStage::Released)))?;
         note_labelled(&link, &held);
