@@ -79,7 +79,7 @@ pub enum StorageError {
     VolumeMissing(String),
     #[error("its storage takes no writes, so its file system is left as it is; free some space there")]
     TakesNoWrites(#[source] io::Error),
-    #[error("its file system is damaged; `quoratectl container rescue NAME --repair` repairs a container's: {0}")]
+    #[error("its file system is damaged: {0}; restore a backup, or try `quoratectl container rescue` with --repair")]
     Damaged(String),
     #[error("it contains no ext4 file system")]
     NoFileSystem,

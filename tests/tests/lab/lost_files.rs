@@ -49,6 +49,12 @@ fn container_without_its_volume_waits_and_has_three_ways_back() {
 
             lose(lab, name, &part);
             lab.line(&format!("backup restore {name}"));
+            // What the restore has replaced is no volume either.
+            let undo = lab.line(&format!("container show {name}"))["container"]["snapshots"][0]["name"].take();
+            lab.line(&format!("snapshot restore {name} {}", undo.as_str().expect("a name")));
+            refused(lab, &format!("container start {name} --wait"), "--afresh");
+            lab.line(&format!("container stop {name} --wait"));
+            lab.line(&format!("backup restore {name}"));
             lab.line(&format!("container start {name} --wait"));
             assert_eq!(script(lab, name, "cat /data/today"), "orders\n");
 
@@ -104,7 +110,9 @@ fn templates_take_no_files_away_unnoticed() {
         lab.line("container set db --template gold --change-template --now --wait");
         assert_eq!(script(lab, "db", "cat /etc/customers"), "ann");
 
-        let path = lab.line("template show gold")["template"]["path"].take();
+        let templates = lab.line("template list")["templates"].take();
+        let path =
+            &templates.as_array().and_then(|all| all.iter().find(|it| it["name"] == "gold")).expect("it")["path"];
         let copy = lab.dir.join("shared").join(path.as_str().expect("a path"));
         lab.line("container stop db --wait");
         let _ = fs::remove_dir_all(lab.dir.join("images/templates"));

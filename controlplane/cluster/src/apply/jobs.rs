@@ -95,7 +95,10 @@ impl Step<'_> {
                 Some(snapshot.epoch)
             }
             None if from.volume == crate::VolumeState::Missing => {
-                return Err(wrong_state(format!("the volume of {} is missing; clone a snapshot", from.spec.name)));
+                return Err(wrong_state(format!(
+                    "the volume of {} was missing at its last start; start it, or clone a snapshot",
+                    from.spec.name
+                )));
             }
             None => {
                 self.at_rest(&from)?;

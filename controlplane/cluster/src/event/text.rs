@@ -119,7 +119,7 @@ impl Tell for Event {
             }
             StorageBack { name, storage, .. } => write!(f, "{name} has storage {storage} again"),
             FileSystemRepaired { name, what, .. } => {
-                write!(f, "e2fsck repaired {what} for {name}; check its files, and lost+found")
+                write!(f, "e2fsck repaired {what} for {name}; check its files, and lost+found in /data or on the disk")
             }
             StorageMarked { name, storage, .. } => {
                 write!(f, "storage {storage} was marked by {name}, the first node to use it")

@@ -120,12 +120,14 @@ fn live_order(state: &State, container: &Container, claim: Claim) -> Option<Live
     }
 }
 
-fn volume_access(state: &State, container: &Container) -> VolumeAccess {
+fn volume_access(state: &State, container: &Container, claim: Claim) -> VolumeAccess {
+    // An epoch starts only once. So the first one keeps its order when it runs, and its spec is not sent a second time.
+    let is_first = claim == Claim::Owner && container.assignment().is_some_and(|held| held.epoch == crate::Epoch(1));
     if container.job.as_deref() == Some(&Job::Repair) {
         VolumeAccess::Repair
     } else if !state.has_level(crate::level::V0_7) {
         VolumeAccess::Create
-    } else if container.has_used_volume() {
+    } else if container.has_used_volume() && !is_first {
         VolumeAccess::Open
     } else {
         VolumeAccess::Seed
@@ -163,7 +165,7 @@ impl WantedSpec {
             job: AreaJob::of(state, container).map(Arc::new),
             live: live_order(state, container, claim).map(Arc::new),
             disks: wanted_disks(state, container, claim)?,
-            volume_access: volume_access(state, container),
+            volume_access: volume_access(state, container, claim),
         };
         if container.is_in_rescue() {
             (wanted.interfaces, wanted.folders) = Default::default();

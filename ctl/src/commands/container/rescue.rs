@@ -57,7 +57,12 @@ pub(super) async fn run(session: &Session, Rescue { container, repair, mut comma
     if command.is_empty() {
         command.push("sh".to_owned());
     }
-    let visit = Box::pin(exec::exec(session, Exec::in_rescue(container.clone(), command)));
+    let visit = Box::pin(async {
+        if repair && !session.format.is_for_programs() {
+            eprintln!("its file system is checked; files that have lost their names are in /data/lost+found");
+        }
+        Box::pin(exec::exec(session, Exec::in_rescue(container.clone(), command))).await
+    });
     let visited = match repair {
         true => in_rescue(session, v1::RescueContainerRequest { repair, ..request(&container) }, visit).await,
         false => with_files(session, &container, visit).await,

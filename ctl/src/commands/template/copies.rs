@@ -73,7 +73,7 @@ fn whole(copies: &[v1::TemplateCopy]) -> Result<()> {
         let text = format!("on {} it is {presence}: {}", copy.storage, copy.problem);
         bail!(CliError::refused(
             text,
-            "stop its containers, delete its directory there, and run `quoratectl template sync`"
+            "`quoratectl template sync` replaces it; give --from if no other storage has it"
         ));
     }
     match copies.iter().any(|copy| copy.presence() == TemplatePresence::Present) {

@@ -52,7 +52,7 @@ impl Template {
             Some(root) => stage::show(root, &target.join(ROOTFS)),
             None => Err(BackupError::Path(
                 self.path.clone().into(),
-                "is the path of its template, which no storage of this node has",
+                "is the path of its template, of which this node has no sound copy; see `quoratectl template verify`",
             )),
         }
     }

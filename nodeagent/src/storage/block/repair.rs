@@ -17,12 +17,14 @@ use super::ext4::{self, FSCK, Superblock};
 use super::image::{LOOK_AGAIN, WRITTEN_WITHIN};
 use super::{Access, device, fence};
 use crate::host::error::Step as _;
+use crate::host::files::make_folder;
 use crate::host::progress::Progress;
 use crate::storage::error::{Result, StorageError};
 
 /// Blocks that a file system may leave unused at its end: a last block group is dropped unless it can hold its inode table
 /// and a copy of the group descriptors, up to 3,125 blocks.
 const REST_BLOCKS: u64 = 4_096;
+const LOST_AND_FOUND: &str = "lost+found";
 /// Exit code of e2fsck when it has repaired the file system.
 const REPAIRED: i32 = 1;
 /// Size and number of the trial's writes. Together they are more than a repair allocates.
@@ -70,6 +72,20 @@ pub fn mount(device: &Path, options: &[&str], attributes: MountAttrFlags) -> Res
             _ => Ok(Err(errno).step("mount it (see the kernel log)")?),
         }
     })
+}
+
+/// Moves the files that a repair has left in `lost+found` at the `top` of a file system into a container's `data`, because
+/// no container sees that top. A failure leaves them for the next start.
+pub fn hand_over_orphans(top: &Path, data: &Path) {
+    let orphans = top.join(LOST_AND_FOUND);
+    if std::fs::read_dir(&orphans).is_ok_and(|mut files| files.next().is_some()) {
+        let numbered = (2..).map(|number| format!("{LOST_AND_FOUND}-{number}"));
+        let mut places = [LOST_AND_FOUND.to_owned()].into_iter().chain(numbered).map(|name| data.join(name));
+        let place = places.find(|place| place.symlink_metadata().is_err()).expect("the names have no end");
+        if let Err(error) = std::fs::rename(&orphans, place).and_then(|()| make_folder(&orphans, 0o700)) {
+            tracing::warn!(%error, "the files in lost+found are not moved to /data");
+        }
+    }
 }
 
 /// Runs e2fsck, which gives `answers` to its own questions.

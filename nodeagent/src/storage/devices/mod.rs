@@ -206,7 +206,9 @@ impl StorageDriver for Devices {
     }
 
     fn take(&self, claim: &Claim, spec: &VolumeSpec) -> Result<Volume> {
-        let mut volume = self.hold(claim, spec.access, false)?.take(claim, spec)?;
+        let folder = self.hold(claim, spec.access, false)?;
+        let mut volume = folder.take(claim, spec)?;
+        super::block::repair::hand_over_orphans(folder.path(), volume.folder());
         volume.writes = Writes::Fenced;
         Ok(volume)
     }

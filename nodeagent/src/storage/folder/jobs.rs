@@ -535,7 +535,8 @@ fn settle(to: &Path) -> Result<u64, AreaError> {
         };
         if is(last_start::FOLDER, fs::FileType::is_dir) {
             keep_only_notes(&entry.path())?;
-        } else if !is(hard_links::NOTE, fs::FileType::is_file) && !CONTENT.iter().any(|name| entry.file_name() == *name)
+        } else if ![hard_links::NOTE, super::presence::PLACEHOLDER].iter().any(|name| is(name, fs::FileType::is_file))
+            && !CONTENT.iter().any(|name| entry.file_name() == *name)
         {
             remove(&entry.path())?;
         }

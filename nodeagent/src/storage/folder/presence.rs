@@ -15,10 +15,15 @@ use crate::storage::error::{Result, StorageError};
 use crate::storage::volume::Volume;
 use crate::storage::{OWN, VolumeSpec};
 
-/// File in the agent's folder of a volume that only holds the claim of a restore, which may fail.
-const PLACEHOLDER: &str = "placeholder";
+/// File in the agent's folder of a volume that only holds the claim of a restore, which may fail. It stays in every copy,
+/// such as the snapshot that undoes the restore.
+pub(super) const PLACEHOLDER: &str = "placeholder";
 
 impl Folder {
+    pub fn path(&self) -> &Path {
+        self.layout.path()
+    }
+
     pub(super) fn require_volume(&self, container: ContainerId, spec: &VolumeSpec) -> Result<()> {
         match self.missing_part(container, spec)? {
             Some(path) => Err(StorageError::VolumeMissing(path.display().to_string())),

@@ -44,6 +44,7 @@ pub fn run(plan: &AttachPlan) -> Result<()> {
         make_folder(&ext4::top_of(&tree).join(folder), 0o755)
             .step(format_args!("create {folder} in {}", image.file.display()))?;
     }
+    block::repair::hand_over_orphans(&ext4::top_of(&tree), &ext4::top_of(&tree).join(DATA));
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
     Ok(move_mount(&tree, "", CWD, target, flags).step(format_args!("mount {}", target.display()))?)
 }
@@ -222,6 +223,10 @@ mod tests {
                 assert!(crate::chain(&refused).contains("--repair"), "{damage:?}: {refused:?}");
                 run(&AttachPlan { access: VolumeAccess::Repair, ..plan }).expect("repaired and mounted");
                 assert_eq!(fs::read_to_string(fixture.file()).expect("read"), "kept");
+                let orphans = fs::read_dir(fixture.file().with_file_name("lost+found")).into_iter().flatten();
+                let orphans: Vec<_> =
+                    orphans.flatten().map(|it| fs::read_to_string(it.path()).expect("read")).collect();
+                assert_eq!(orphans == ["orphan"], number == 0, "{orphans:?}");
                 fixture.unmount();
             }
         });

@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -21,12 +22,14 @@ const COPY_WITHIN: Duration = Duration::from_secs(30 * 60);
 /// cluster has not heard of it, or a volume that was given up may have returned.
 pub(super) fn seed(starter: &mut Starter<'_>, layers: &[PathBuf], data: &Path, notes: &Path) -> Result<()> {
     let folders = layers.iter().filter(|layer| *layer != Path::new("/")).map(|layer| layer.join(DATA));
-    let entries =
-        folders.filter(|folder| !folder.is_symlink()).filter_map(|folder| fs::read_dir(folder).ok()).flatten();
+    let folders: Vec<PathBuf> = folders.filter(|folder| !folder.is_symlink() && folder.is_dir()).collect();
+    let entries = folders.iter().filter_map(|folder| fs::read_dir(folder).ok()).flatten();
+    let owner = folders.last().and_then(|folder| folder.metadata().ok()).map(|it| (it.uid(), it.gid()));
+    let owner = owner.filter(|owner| *owner != (0, 0));
     let entries = entries.collect::<std::io::Result<Vec<_>>>().step("list /data of its templates")?;
     let sources: Vec<PathBuf> = entries.iter().filter(|it| it.file_name() != OWN).map(fs::DirEntry::path).collect();
     let mark = notes.join(SEEDING);
-    if sources.is_empty() || !mark.try_exists()? && !is_empty(starter, data)? {
+    if sources.is_empty() && owner.is_none() || !mark.try_exists()? && !is_empty(starter, data)? {
         return Ok(());
     }
     fs::File::create(&mark)?.sync_all()?;
@@ -36,6 +39,9 @@ pub(super) fn seed(starter: &mut Starter<'_>, layers: &[PathBuf], data: &Path, n
     for chunk in by_layer.flat_map(|files| files.chunks(NAMES_MAX)) {
         let options = ["cp", "-a", "--reflink=auto", "--remove-destination", "--"].map(OsString::from);
         run(starter, options.into_iter().chain(chunk.iter().map(Into::into)).chain([data.into()]).collect())?;
+    }
+    if let Some((user, group)) = owner {
+        run(starter, vec!["chown".into(), format!("+{user}:+{group}").into(), data.into()])?;
     }
     run(starter, vec!["sync".into(), "--file-system".into(), data.into()])?;
     fs::remove_file(&mark)?;

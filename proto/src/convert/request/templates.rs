@@ -52,9 +52,11 @@ pub(super) fn ensure_kept(there: &Container, spec: &ContainerSpec) -> Result<()>
     let present: Vec<&str> = there.spec.templates().map(Name::as_str).collect();
     let (name, present) = (&there.spec.name, present.join(" and "));
     let field = if there.spec.template == spec.template { "application_templates" } else { "template" };
-    let problem = format!("would take every file from {name} that it has from {present} and has never changed");
-    Err(ConvertError::invalid(field, problem)
-        .hint("confirm that with --change-template, or `change_template` in the API"))
+    let problem = format!(
+        "can remove or replace every file that {name} has from {present} and has never changed; confirm that with \
+         --change-template"
+    );
+    Err(ConvertError::invalid(field, problem).hint("in the API, set `change_template`"))
 }
 
 pub(super) fn remove(request: &v1::RemoveTemplateRequest, state: &State) -> Result<Command> {

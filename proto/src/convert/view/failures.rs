@@ -58,6 +58,15 @@ fn missing_folder(state: &State, container: &Container) -> Option<String> {
 
 /// Returns why no node can start it, and what to do, where all of them failed for the same reason.
 pub(super) fn cannot_start(state: &State, container: &Container) -> Option<String> {
+    if container.volume == cluster::VolumeState::Missing
+        && let Placement::Unplaced { reason: Unplaced::StartFailed { reason, .. }, .. } = &container.placement
+    {
+        let name = &container.spec.name;
+        return Some(format!(
+            "{reason}; put it back, stop {name} and run `quoratectl backup restore {name}`, or give its files up with \
+             `quoratectl container start {name} --afresh`"
+        ));
+    }
     let Some(CommonFailure { reason, nodes }) = common_failure(state, container) else {
         return missing_folder(state, container);
     };

@@ -115,6 +115,13 @@ fn back_up(lab: &Lab, container: &str) -> Value {
     lab.line(&format!("backup now {container}"))["runs"][0].take()
 }
 
+/// Makes a backup whose pause is too short, and returns it.
+#[track_caller]
+fn back_up_torn(lab: &Lab, container: &str) -> Value {
+    refused(lab, &format!("backup create {container}"), "not crash-consistent");
+    backups_of(lab, container).remove(0)
+}
+
 /// Returns a number that JSON has as text.
 fn number(value: &Value) -> u64 {
     value.as_str().map_or(0, |text| text.parse().expect("a number"))

@@ -56,8 +56,12 @@ fn running_container_is_saved_at_one_moment() {
             script(lab, storage, "pidof count; killall count || true");
         }
         lab.line("backup schedule --pause-max 10ms");
-        let short = back_up(lab, "images");
-        assert!(short["made"]["smeared"] == true && number(&short["pauseMs"]) < 2_000, "{short}");
+        assert_eq!(back_up_torn(lab, "images")["smeared"], true);
+        let short = lab.line("backup runs")["runs"].take();
+        let short =
+            short.as_array().and_then(|runs| runs.iter().find(|run| run["made"]["smeared"] == true)).expect("its run");
+        assert!(number(&short["pauseMs"]) < 2_000, "{short}");
+        refused(lab, "backup restore images --as copy", "--backup");
         assert!(said(lab, "backup list images").contains("not crash-consistent"));
         refused(lab, "container snapshot images short --pause-max 10ms", "is kept, but is not crash-consistent");
     });

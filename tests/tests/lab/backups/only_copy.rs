@@ -166,8 +166,8 @@ fn while_it_is_stopped(trial: &mut Trial) {
     fs::create_dir(lab.dir.join("other")).expect("a folder");
     lab.line(&format!("storage add other --directory {}/other", lab.dir.display()));
     refused(lab, "container set db --storage other", "its volume is on shared");
-    lab.line("container set db --template demo");
-    lab.line("container set db --template shell");
+    lab.line("container set db --template demo --change-template");
+    lab.line("container set db --template shell --change-template");
     trial.tried("Container.Apply");
 
     refused(lab, "container move db --storage other", "has snapshots");

@@ -151,7 +151,7 @@ fn torn_backup_raises_an_alarm_and_no_retention_takes_the_consistent_one_or_a_di
         lab.line("disk free data");
         let consistent = saved();
         lab.line("backup set db --pause-max 10ms");
-        let [_, torn] = [saved(), saved()];
+        let [_, torn] = [(); 2].map(|()| back_up_torn(lab, "db")["id"].take());
         assert!(alarms(lab).contains("the newest backup of db on vault is not crash-consistent"), "{}", alarms(lab));
         let kept = || json!(backups_of(lab, "db").iter().map(|it| &it["id"]).collect::<Vec<_>>());
         settle(lab);

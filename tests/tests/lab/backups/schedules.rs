@@ -70,12 +70,9 @@ fn verification_reads_shared_disks_and_says_that_the_copy_lacks_them() {
         lab.await_holder("data", "db");
         script(lab, "db", "touch /data/needs-disk; head -c 20000000 /dev/urandom >/srv/rows");
         back_up(lab, "db");
-        let verified = said(lab, "backup verify db");
-        assert!(verified.contains("not verified: the copy ran without disk data (its backup was read"), "{verified}");
+        refused(lab, "backup verify db", "not verified: the copy ran without disk data (its backup was read");
         assert_eq!(number(&coverage(lab, "db")["verifiedUnixMs"]), 0);
-        assert!(!alarms(lab).contains("verification"), "{}", alarms(lab));
-        lab.line("backup verify db");
-        assert!(alarms(lab).contains("2 verifications of db on vault have proved nothing"), "{}", alarms(lab));
+        assert!(alarms(lab).contains("proved nothing"), "{}", alarms(lab));
 
         let size = |pack: &&str| fs::metadata(pack).map_or(0, |found| found.len());
         let pack = vault_files().lines().max_by_key(size).expect("a pack").to_owned();

@@ -87,8 +87,8 @@ fn replaced_path_keeps_its_excluded_files_and_is_undone() {
 
 #[test]
 #[ignore = "tests/group lab-features"]
-fn path_restore_names_the_programs_that_go_on_with_replaced_files() {
-    with_vault("backups::ways_back::path_restore_names_the_programs_that_go_on_with_replaced_files", 64, |lab| {
+fn path_restore_is_refused_while_a_program_has_the_files_open() {
+    with_vault("backups::ways_back::path_restore_is_refused_while_a_program_has_the_files_open", 64, |lab| {
         add_storages(lab);
         for (name, more) in [("a", "--storage shared"), ("b", "--storage images --privileges system")] {
             run(lab, name, more);
@@ -100,8 +100,8 @@ fn path_restore_names_the_programs_that_go_on_with_replaced_files() {
             until_so("it has them open", || script(lab, name, "ls /data").contains("ready"));
             for (path, is_open) in [("/data/db", true), ("/data/cwd", true), ("/opt/log", true), ("/data/idle", false)]
             {
-                let restored = said(lab, &format!("backup restore {name} --path {path} --replace"));
-                assert_eq!(restored.contains("replaced files are still open in"), is_open, "{path}: {restored}");
+                let restore = format!("backup restore {name} --path {path} --replace");
+                if is_open { refused(lab, &restore, "open in") } else { drop(lab.line(&restore)) }
             }
             holder.kill().expect("it ends");
             holder.wait().expect("it has ended");
@@ -291,8 +291,7 @@ fn copy_that_does_not_fit_is_not_begun() {
             lab.line(&format!("container set {name} --memory 512MiB"));
             script(lab, name, "yes | head -c 140000000 >/data/big; sync");
             back_up(lab, name);
-            let verified = said(lab, &format!("backup verify {name}"));
-            assert!(verified.contains("not verified: no space for the copy: it needs 1"), "{verified}");
+            refused(lab, &format!("backup verify {name}"), "not verified: no space for the copy: it needs 1");
             assert!(!alarms(lab).contains("failed its verification"), "{}", alarms(lab));
 
             script(lab, name, "echo today >/data/file");

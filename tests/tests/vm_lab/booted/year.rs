@@ -191,7 +191,7 @@ impl Site<'_> {
         }
         let vault = Server::start(lab.folder(), "vault", "rclone serve restic vault --addr 10.9.1.254:8000");
         lab.ctl("backup target add vault rest:http://10.9.1.254:8000/site");
-        lab.ctl("backup schedule --every 10m --keep-last 3 --keep-within 0 --alarm-after 1h --pause-max 1m");
+        lab.ctl("backup schedule --every 10min --keep-last 3 --keep-within 0 --alarm-after 1h --pause-max 1m");
         let site = Site {
             lab,
             writer,

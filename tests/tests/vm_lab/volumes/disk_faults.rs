@@ -157,7 +157,7 @@ fn changed_block_is_named_and_either_version_can_be_kept(lab: &VmLab) {
     // The good version is on the secondary now, and a sync replaces it.
     write_mark(lab, "changed", "second-mark");
     lab.disk("node-1", SMALL).change_block("second-mark", "wrong");
-    lab.ctl(&format!("storage set {SMALL} --verify-every 1m"));
+    lab.ctl(&format!("storage set {SMALL} --verify-every 1min"));
     await_alarm(lab, "the copies of changed differ in 1 block");
     lab.ctl(&format!("storage set {SMALL} --verify-every 30d"));
     lab.node("node-2").cut(&[Network::Storage]);

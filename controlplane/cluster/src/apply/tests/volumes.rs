@@ -87,7 +87,7 @@ fn alarm_returns_if_no_new_volume_can_be_made() {
     }
     story.done(Command::SetDesired { container: web, desired: Desired::Stopped });
     let clone = Command::CloneContainer { source: web, snapshot: None, name: name("copy") };
-    assert!(story.refused(clone).to_string().contains("is missing"));
+    assert!(story.refused(clone).to_string().contains("was missing"));
 }
 
 #[test]

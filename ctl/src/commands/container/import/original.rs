@@ -130,6 +130,8 @@ pub struct Difference {
 pub enum Weight {
     /// The system probably fails, lacks data, or is exposed.
     Breaks,
+    /// The original does not say what the system needs, and the default may not do.
+    Unknown,
     /// The system may behave differently.
     Changes,
     Minor,

@@ -6,7 +6,7 @@ use ::template::system_scan::{ID_MAX, Scan};
 use cluster::PIDS_MAX_DEFAULT;
 use proto::v1;
 
-use super::original::Weight::{self, Breaks, Changes, Minor};
+use super::original::Weight::{self, Breaks, Changes, Minor, Unknown};
 use super::original::{Difference, Limit, Mount, MountKind, Original};
 use super::plan::ImportPlan;
 use super::target::Target;
@@ -33,11 +33,9 @@ pub fn differences(original: &Original, plan: &ImportPlan<'_>, target: &Target) 
         files,
     } = original;
     let mut comparison = Comparison { plan, target, has_settings: *has_settings, differences: Vec::new() };
-    // A source without settings has none to lose.
-    let harmless = usize::from(!has_settings);
     if !has_settings {
         comparison.add(
-            Breaks,
+            Unknown,
             "settings",
             "the source has none of Proxmox, OpenVZ, Incus or LXD; options give limits and networks",
         );
@@ -72,7 +70,7 @@ pub fn differences(original: &Original, plan: &ImportPlan<'_>, target: &Target) 
         comparison.add(Minor, format!("host name: {host_name}"), after);
     }
     let all: Vec<_> = comparison.differences.into_iter().chain(losses.iter().cloned()).collect();
-    let is_harmful = all.iter().filter(|difference| difference.weight == Breaks).count() > harmless;
+    let is_harmful = all.iter().any(|difference| difference.weight == Breaks);
     Differences { lines: lines(all), is_harmful }
 }
 
@@ -126,7 +124,7 @@ impl Comparison<'_> {
     fn resources(&mut self, memory_bytes: &Limit, cpu_millis: &Limit, processes: &Limit) {
         let ImportPlan { spec, options, .. } = self.plan;
         let (planned, chosen) = (spec.resources.unwrap_or_default(), options.resources.unwrap_or_default());
-        let weight = if chosen.memory_bytes == 0 { Breaks } else { Minor };
+        let weight = if chosen.memory_bytes == 0 { Unknown } else { Minor };
         self.limit(weight, ("memory", "--memory"), memory_bytes, planned.memory_bytes, memory);
         let weight = if chosen.cpu_millis == 0 { Changes } else { Minor };
         self.limit(weight, ("cores", "--cpu"), cpu_millis, planned.cpu_millis, cores);

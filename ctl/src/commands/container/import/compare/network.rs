@@ -7,7 +7,7 @@ use cluster::Subnet;
 
 use super::super::guest;
 use super::super::links::{Link, default_route, holds};
-use super::super::original::Weight::{Breaks, Changes, Minor};
+use super::super::original::Weight::{Breaks, Changes, Minor, Unknown};
 use super::super::original::{Address, Addressing, Interface, shortened};
 use super::Comparison;
 
@@ -23,7 +23,7 @@ impl Comparison<'_> {
         }
         if interfaces.is_empty() {
             if self.plan.spec.networks.is_empty() && !self.has_settings && disconnected.is_empty() {
-                self.add(Breaks, "interfaces: unknown", "it gets no network; --network gives it one");
+                self.add(Unknown, "interfaces: unknown", "it gets no network; --network gives it one");
             }
             return;
         }
