@@ -57,7 +57,7 @@ fn running_container_is_saved_at_one_moment() {
         }
         lab.line("backup schedule --pause-max 10ms");
         assert_eq!(back_up_torn(lab, "images")["smeared"], true);
-        let short = lab.line("backup runs")["runs"].take();
+        let short = lab.line("backup runs --all")["runs"].take();
         let short =
             short.as_array().and_then(|runs| runs.iter().find(|run| run["made"]["smeared"] == true)).expect("its run");
         assert!(number(&short["pauseMs"]) < 2_000, "{short}");
