@@ -49,7 +49,7 @@ fn container_without_its_volume_waits_and_has_three_ways_back() {
 
             lose(lab, name, &part);
             lab.line(&format!("backup restore {name}"));
-            // What the restore has replaced is no volume either.
+            // The snapshot that undoes the restore holds no volume either.
             let undo = lab.line(&format!("container show {name}"))["container"]["snapshots"][0]["name"].take();
             lab.line(&format!("snapshot restore {name} {}", undo.as_str().expect("a name")));
             refused(lab, &format!("container start {name} --wait"), "--afresh");

@@ -1,4 +1,4 @@
-//! What the cluster knows about a container's volume, so that a missing one is never replaced by an empty one.
+//! The state of a container's volume, kept so that a missing one is never replaced by an empty one.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ pub enum VolumeState {
     Missing,
 }
 
-/// What a node may do to get a volume mounted.
+/// The steps that a node may take to get a volume mounted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, StableHash, Serialize, Deserialize)]
 pub enum VolumeAccess {
     /// It creates a volume that does not exist.
