@@ -47,7 +47,12 @@ impl Step<'_> {
                 self.keep_with_group(id);
                 container = self.container(id)?;
             }
-            Job::Retrieve { is_new: false, .. } => self.check_retrieve(job)?,
+            Job::Retrieve { is_new: false, .. } => {
+                self.check_retrieve(job)?;
+                if let Some(lost) = self.lost_on_lun(&container)? {
+                    self.give_up_on_lun(&container.spec.storage, lost);
+                }
+            }
             Job::Clone { .. } | Job::Import { .. } | Job::Retrieve { .. } | Job::Adopt { .. } | Job::MoveIn { .. } => {
                 return Err(invalid("job", "a container begins with what it is given, or never has it"));
             }

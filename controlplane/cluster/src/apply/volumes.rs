@@ -84,7 +84,11 @@ impl Step<'_> {
             let name = &container.spec.name;
             return Err(wrong_state(format!("the volume of {name} is not known to be missing; start it as usual")));
         }
+        let lost = self.lost_on_lun(&container)?;
         self.set_desired(id, Desired::Running)?;
+        if let Some(lost) = lost {
+            self.give_up_on_lun(&container.spec.storage, lost);
+        }
         let container = self.container(id)?.with_failure_history(|history| history.start_retries = 0);
         self.put(Container { volume: VolumeState::Blank, ..container });
         Ok(super::Done::Container(id))

@@ -1,16 +1,19 @@
 //! Grants each volume to one key at a time, and gives it extents. A volume passes on only when its holder has released
 //! it, or when that key is gone.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use planted::planted;
 
 use super::{Rejected, Step, wrong_state};
+use crate::model::container::Container;
 use crate::model::digest;
 use crate::model::ids::{ContainerId, Name, NodeId, VolumeId};
 use crate::model::names::Names as _;
 use crate::model::san::{Lun, LunPhase, LunVolume, UsePurpose, UseStage, VolumeHold, VolumeUse, VolumeWait};
 use crate::model::time::Span;
+use crate::model::volume::VolumeState;
 use crate::query::volumes::{self, san};
 
 /// Time that a node which is up gets for a release, before its key is revoked. That ends all its containers on the LUN,
@@ -143,6 +146,34 @@ impl Step<'_> {
             }
             volume.extents = own.iter().copied().chain(added).collect();
         }
+    }
+
+    /// Returns what is left of the volume of `container`, if it is on a LUN that has lost some of its labels.
+    pub(in crate::apply) fn lost_on_lun(&self, container: &Container) -> Result<Option<LunVolume>, Rejected> {
+        let lun = self.state.lun(&container.spec.storage).filter(|_| self.state.has_level(crate::level::V0_7));
+        let Some(volume) = lun.and_then(|lun| lun.volume(container.id.into())) else { return Ok(None) };
+        let is_lost = match (volume.labelled as usize).cmp(&volume.extents.len()) {
+            Ordering::Greater => true,
+            // The extents without labels may also be those of a growth that was cut off.
+            Ordering::Less => container.volume == VolumeState::Missing,
+            Ordering::Equal => false,
+        };
+        if is_lost && volume.hold.is_some() {
+            let name = &container.spec.name;
+            return Err(wrong_state(format!("a node is looking for the volume of {name}; try again in a moment")));
+        }
+        Ok(is_lost.then(|| volume.clone()))
+    }
+
+    /// Makes way for a new volume. The extents of the `lost` one are never overwritten, and become an orphan.
+    pub(in crate::apply) fn give_up_on_lun(&mut self, storage: &Name, lost: LunVolume) {
+        let mut lun = Lun::clone(self.state.lun(storage).expect("the volume was found there"));
+        lun.volumes.retain(|it| it.volume != lost.volume);
+        if !lost.extents.is_empty() {
+            let orphan = self.state.new_container_id().into();
+            *lun.volume_entry(orphan) = LunVolume { volume: orphan, former: Some(lost.volume), wait: None, ..lost };
+        }
+        self.state.put_lun(lun);
     }
 
     /// Returns the volume that a container adopts under the id `former`; `None` on a storage of another kind.

@@ -209,3 +209,34 @@ fn a_second_node_with_the_same_initiator_name_gets_no_key() {
     let order = san::orders(&site.0.state, TWO).remove(0);
     assert!(order.key.is_none() && order.preempts.is_empty() && order.obstacle.contains("iqn.a"), "{order:?}");
 }
+
+#[test]
+fn only_an_operator_replaces_a_lost_volume_and_its_remains_are_kept() {
+    for remains in [0, 1] {
+        let mut site = Site::with_labels(Vec::new());
+        let container = site.create("web");
+        let extents = site.ask(ONE, container).unwrap();
+        let released = VolumeUse { labelled: 2, ..use_of(ONE, container, UseStage::Released) };
+        site.report(ONE, |report| report.uses = vec![released]);
+        let mut lun = site.lun().clone();
+        let volume = lun.volume_entry(container.into());
+        (volume.extents, volume.labelled) = (extents[..remains].into(), 1);
+        site.0.state.put_lun(lun);
+
+        site.0.done(Command::SetDesired { container, desired: Desired::Running });
+        for _ in 0..2 {
+            site.0.pass(Span::seconds(160));
+            site.0.plan();
+            let node = site.0.on(container).unwrap();
+            site.ask(node, container).unwrap();
+            site.0.close(container, End::VolumeMissing { reason: "no labels".into() });
+            let afresh = Command::Repair(RepairCommand::StartAfresh { container });
+            site.0.refused(afresh);
+            site.report(node, |report| report.uses = vec![use_of(node, container, UseStage::Released)]);
+        }
+        site.0.done(Command::Repair(RepairCommand::StartAfresh { container }));
+        let new = site.ask(ONE, container).unwrap();
+        assert!(new.len() == 2 && extents[..remains].iter().all(|old| !new.contains(old)), "{new:?}");
+        assert_eq!(san::orphans(&site.0.state, site.lun()).count(), remains);
+    }
+}

@@ -69,7 +69,7 @@ pub enum SanError {
          there, and run `quoratectl storage adopt {storage} --old-cluster-is-off` to read all labels anew"
     )]
     LabelDiffers { storage: Name, extent: u32 },
-    #[error("the LUN no longer has all of its volume; restore a backup into a new container")]
+    #[error("the LUN no longer has all of its volume; restore a backup")]
     VolumeLost,
     #[error("its definition is larger than 500 KiB")]
     DefinitionTooLarge,

@@ -176,7 +176,7 @@ impl Engine for San {
             }
             self.volume(&held).open(bytes).map_err(|error| match error {
                 StorageError::San(SanError::VolumeLost) => {
-                    StorageError::VolumeMissing("whole volume on the LUN; restore a backup with --as".to_owned())
+                    StorageError::VolumeMissing("whole volume on the LUN".to_owned())
                 }
                 error => error,
             })
