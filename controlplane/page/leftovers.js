@@ -40,9 +40,10 @@ function row(it, storage, node, discarded) {
   const undelete = () => form(`Undelete ${it.name}`, {
     meaning: 'The container is restored with its files and snapshots, and stays stopped.',
     values: { name: it.name },
-    fields: () => [{ key: 'name', label: 'Name', isRequired: true }],
-    async submit({ name }, job) {
-      await call('POST /v1/containers/{container}:undelete', { requestId: job.id(), container: `@${it.container}`, name }, 20_000);
+    fields: () => [{ key: 'name', label: 'Name', isRequired: true },
+      { key: 'force', label: 'Even if one of its shared disks or folders is gone', type: 'checkbox' }],
+    async submit({ name, force }, job) {
+      await call('POST /v1/containers/{container}:undelete', { requestId: job.id(), container: `@${it.container}`, name, force }, 20_000);
       job.go(address('containers', name));
     },
   });

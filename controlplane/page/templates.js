@@ -50,11 +50,14 @@ export const addTemplate = () => form('Add the template', async (changed) => {
       from === 'source' && { key: 'source', label: 'Source', isRequired: true },
       from !== 'catalogue' && { key: 'name', label: 'Name', isRequired: true },
       { key: 'storage', label: 'Storage', options: storages },
+      from !== 'catalogue' && { key: 'isPlain', label: 'Leave out capabilities and ACLs', type: 'checkbox', hint: 'NFS cannot keep them' },
     ],
-    async submit({ from, alias, file, source, name, storage, url: wanted }, job) {
+    async submit({ from, alias, file, source, name, storage, isPlain, url: wanted }, job) {
+      /** @type {Api.ImportTemplateRequest['leaveOut']} */
+      const leaveOut = isPlain ? ['TEMPLATE_TRAIT_CAPABILITIES', 'TEMPLATE_TRAIT_ATTRIBUTES'] : [];
       const fetched = () => withCatalogue(wanted, url, () => fetchTemplate(alias, storage, job));
       const importFrom = (/** @type {Api.Asked<Api.ImportTemplateRequest>} */ place) =>
-        follow(stream('POST /v1/templates/{name}:import', { requestId: job.id(), name, storage, ...place }, job.signal), job);
+        follow(stream('POST /v1/templates/{name}:import', { requestId: job.id(), name, storage, leaveOut, ...place }, job.signal), job);
       const notes = await (from === 'catalogue' ? fetched() : from === 'file' ? uploaded(file, storage, job, importFrom) : importFrom({ source }))
         .catch(moveRefusal('source', 'alias', ''));
       return notes.length > 0 && [h('p.note.good', {}, 'The template is imported.'), notes.map((note) => h('p', {}, prose(sentence(note))))];

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tonic::Code;
 
 use crate::client::Failure;
-use crate::output::{Format, escaped};
+use crate::output::{Format, paragraph};
 
 /// Exit codes, as `quoratectl --help` documents them.
 pub const EXIT_CODES: &str = "\
@@ -98,10 +98,10 @@ pub fn report(error: &anyhow::Error, format: Format) -> u8 {
     if format.is_for_programs() {
         eprint!("{}", format.of(&problem(error)));
     } else {
-        eprintln!("quoratectl: {}", escaped(&for_people(error)));
+        eprintln!("quoratectl: {}", paragraph(&for_people(error)));
         let next = next(error);
         if !next.is_empty() {
-            eprintln!("next: {}", escaped(&next));
+            eprintln!("next: {}", paragraph(&next));
         }
     }
     exit_code(error)

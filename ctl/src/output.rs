@@ -131,6 +131,11 @@ pub fn escaped(text: &str) -> String {
     text.chars().map(shown).collect()
 }
 
+/// As [`escaped`], with later lines indented, so that none passes for a line of its own.
+pub fn paragraph(text: &str) -> String {
+    escaped(text).replace('\n', "\n  ")
+}
+
 /// Escapes the same characters in JSON, where they occur in strings only. YAML does not take them either.
 fn plain(json: &str) -> String {
     let shown = |c: char| if is_hidden(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };

@@ -318,7 +318,12 @@ async fn read_newest(
         backup_history::choice::ensure_sound(chosen.backup)?;
     }
     // The last good backup is no news to somebody who asks for an older one.
-    chosen.notes.extend(chosen.last_good.take().filter(|_| until_unix_ms == 0));
+    match chosen.last_good.take().filter(|_| until_unix_ms == 0) {
+        Some(doubt) if !asked.even_if_flawed => {
+            return Err(Problem::new(Code::FailedPrecondition, "ambiguous", doubt).hint("choose one with --backup ID"));
+        }
+        doubt => chosen.notes.extend(doubt),
+    }
     if let Some(early) = early.filter(|_| likely.is_some_and(|it| *it.id == chosen.backup.id)) {
         chosen.notes.extend(unreadable.map(|note| format!("{note}, so a newer backup may be lost")));
         return Ok((early?, chosen.notes));

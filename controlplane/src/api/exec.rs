@@ -116,6 +116,14 @@ async fn begin(active: &ActiveMember, asked: &mut impl RequestStream, until: Ins
                     .spec
                     .check_path_at_rest(&path)
                     .map_err(|reason| Problem::invalid("copy.path", reason.to_string()))?;
+                if let Some(point) = container.spec.mount_point_within(&path).filter(|_| !is_inward) {
+                    let name = &container.spec.name;
+                    let text =
+                        format!("{point} is not mounted while {name} is stopped, so the copy would lack its files");
+                    return Err(Problem::invalid("copy.path", text)
+                        .hint("start it, or copy the paths beside that")
+                        .into());
+                }
             }
             let (node, epoch) = running(&state, container)?;
             let text = format!("copy {} {}:{path}", if is_inward { "to" } else { "from" }, container.spec.name);

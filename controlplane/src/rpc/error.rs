@@ -43,6 +43,9 @@ pub fn rejected(rejected: &Rejected, state: Option<&State>) -> Problem {
     let problem = Problem::new(code, rejected.code(), text);
     match rejected.field() {
         Some(field) => problem.at(field),
+        None if matches!(rejected, Rejected::Conflict { .. }) => {
+            problem.hint("nothing was changed; look at it again, and repeat the change")
+        }
         None => problem,
     }
 }

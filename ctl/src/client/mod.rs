@@ -473,7 +473,10 @@ fn outlook(status: &Status, problem: &Problem) -> Outlook {
         ("not-leader" | "no-quorum" | "no-state" | "overloaded" | "rate-limited" | NOT_BEGUN | NOT_NOW, _) => {
             Outlook::Soon { sent: false }
         }
-        (_, Code::Unavailable | Code::DeadlineExceeded) => Outlook::Soon { sent: !was_never_sent(status) },
+        // A server of tonic answers with `Cancelled` when the time of the call is up.
+        (_, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled) => {
+            Outlook::Soon { sent: !was_never_sent(status) }
+        }
         // A status with a source was made here, because the connection broke; one from a server has none.
         _ if status.source().is_some() => Outlook::Soon { sent: true },
         _ => Outlook::Final,
@@ -542,6 +545,7 @@ mod tests {
         let problem = |code, reason: &str| Problem::new(code, reason, "text");
         assert!(of(problem(Code::Unavailable, "no-quorum")) == Outlook::Soon { sent: false });
         assert!(of(problem(Code::Unavailable, "lost")) == Outlook::Soon { sent: true });
+        assert!(of(problem(Code::Cancelled, "cancelled")) == Outlook::Soon { sent: true });
         assert!(of(problem(Code::Unavailable, "quarantined")) == Outlook::Elsewhere);
         assert!(of(problem(Code::OutOfRange, "compacted")) == Outlook::Elsewhere);
         assert!(of(problem(Code::ResourceExhausted, "overloaded")) == Outlook::Soon { sent: false });

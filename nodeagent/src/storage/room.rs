@@ -30,7 +30,7 @@ pub struct Space {
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "no space for the copy: it needs {}, but {} are free, and {} of that stay free for running containers",
+    "no space for the copy: it needs {}, but {} are free, and {} must stay free for running containers",
     if *.needed == 0 { "more".to_owned() } else { size_text(.needed.next_multiple_of(1 << 20)) },
     size_text(*.free),
     size_text(*.reserve)
@@ -53,8 +53,6 @@ pub struct Reserve {
 struct Limit {
     folder: PathBuf,
     least_free: u64,
-    /// The figures for the message, from the beginning of the copy.
-    free: u64,
     reserve: u64,
 }
 
@@ -88,7 +86,7 @@ impl Room {
         let mut limits = Vec::new();
         let mut add = |folder: &Path, seen: Space, Space { free, .. }, reserve: u64| {
             let least_free = seen.free.saturating_sub(free - reserve);
-            limits.push(Limit { folder: folder.to_owned(), least_free, free, reserve });
+            limits.push(Limit { folder: folder.to_owned(), least_free, reserve });
         };
         if let Some(own) = Space::of(folder) {
             add(folder, own, own, if self.has_grown { 0 } else { own.reserve() });
@@ -112,12 +110,12 @@ impl Reserve {
     /// Errs unless `needed` more bytes fit.
     pub fn admit(&self, needed: u64) -> Result<(), NoRoom> {
         let cached = self.image.as_ref().map_or(0, Image::cached_bytes);
-        for &Limit { ref folder, least_free, free, reserve } in &self.limits {
+        for &Limit { ref folder, least_free, reserve } in &self.limits {
             let Some(now) = Space::of(folder) else { continue };
             if now.free < least_free.saturating_add(needed).saturating_add(cached) {
                 // A later part of the work must fit into what the earlier parts have left.
                 let left = now.free.saturating_add(reserve).saturating_sub(least_free.saturating_add(cached));
-                return Err(NoRoom { needed, free: if needed == 0 { free } else { left }, reserve });
+                return Err(NoRoom { needed, free: left, reserve });
             }
         }
         Ok(())
@@ -168,10 +166,10 @@ mod tests {
     fn refusal_names_the_space_that_is_left_now() {
         let folder = tempfile::tempdir().expect("temporary folder");
         let now = Space::of(folder.path()).expect("it has a size").free;
-        // The copy began with 1 TiB more than there is now.
-        let limit = Limit { folder: folder.path().into(), least_free: MIB, free: now + (MIB << 20), reserve: MIB };
-        let refusal = Reserve { limits: vec![limit], image: None }.admit(2 * now).expect_err("it does not fit");
-        assert!(refusal.free < now + (MIB << 19), "{refusal}");
+        // The storage has filled since the copy began: 1 TiB of what must stay free is gone.
+        let limit = Limit { folder: folder.path().into(), least_free: now + (MIB << 20), reserve: MIB };
+        let refusal = Reserve { limits: vec![limit], image: None }.check().expect_err("it must stop");
+        assert_eq!(refusal.free, 0, "{refusal}");
     }
 
     #[test]

@@ -433,6 +433,7 @@ fn order(node: NodeId, asked: &wire::ImportTemplate) -> Result<ImportRequest, St
         policy: Policy {
             set_id: treat(asked.set_id(), usual.set_id),
             capabilities: treat(asked.capabilities(), usual.capabilities),
+            attributes: treat(asked.attributes(), usual.attributes),
             devices: treat(asked.devices(), usual.devices),
             in_dev: treat(asked.devices(), usual.in_dev),
             fifos: treat(asked.fifos(), usual.fifos),

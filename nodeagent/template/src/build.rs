@@ -192,7 +192,7 @@ impl<'a, 'm> Build<'a, 'm> {
         if name.starts_with(WHITEOUT) && self.selection.is_none() {
             return self.whiteout(&parent, name).map_err(|bad| bad.at(&path));
         }
-        let xattrs = self.take_xattrs(&mut attributes);
+        let xattrs = self.take_xattrs(&mut attributes).map_err(|bad| bad.at(&path))?;
         let xattrs = match &what {
             EntryKind::File { .. } | EntryKind::Folder => xattrs,
             // A later layer may remove the first name.
@@ -220,15 +220,22 @@ impl<'a, 'm> Build<'a, 'm> {
     }
 
     /// Returns the extended attributes to set at the end. Until then, and if that fails, the mode is one that is safe without them.
-    fn take_xattrs(&mut self, attributes: &mut Attributes) -> Option<Xattrs> {
+    fn take_xattrs(&mut self, attributes: &mut Attributes) -> Result<Option<Xattrs>, EntryError> {
         let mut xattrs = std::mem::take(&mut attributes.xattrs);
         std::mem::take(&mut xattrs.left_out).iter().for_each(|name| self.leave_out(name));
         self.left_out.has_xattrs |= !xattrs.is_empty();
         if xattrs.is_empty() || self.edition == Edition::First {
-            return None;
+            return Ok(None);
         }
         attributes.mode = xattrs.access.as_ref().map_or(attributes.mode, |acl| acl.narrow(attributes.mode));
-        Some(xattrs)
+        match self.policy.attributes {
+            Treatment::Keep => Ok(Some(xattrs)),
+            Treatment::Refuse => Err(EntryError::Attributes),
+            Treatment::LeaveOut => {
+                self.leave_out("ACLs and extended attributes");
+                Ok(None)
+            }
+        }
     }
 
     fn folder(&mut self, path: TreePath, attributes: Attributes) -> Result<(), EntryError> {

@@ -48,10 +48,10 @@ pub enum ImportError {
     #[error("{what} has digest {found}, expected {wanted}")]
     Digest { what: String, wanted: Digest, found: Digest },
     #[error(
-        "this storage cannot keep {what}, which {file:?} and perhaps others have; without them the template has \
-         digest {digest}, not the one that was given"
+        "{file:?} and perhaps others would lose their {what} on this storage; `--leave-out {option}` imports the rest, \
+         and so does `--digest {digest}`"
     )]
-    Incapable { what: &'static str, digest: Digest, file: String },
+    Incapable { what: &'static str, option: &'static str, digest: Digest, file: String },
     #[error("{what} has {found} bytes, expected {wanted}")]
     Size { what: String, wanted: u64, found: u64 },
     #[error("{what}")]
@@ -197,6 +197,8 @@ pub enum EntryError {
     Device,
     #[error("a fifo or socket; `--leave-out fifos` imports the rest")]
     Fifo,
+    #[error("an entry with an ACL or an extended attribute")]
+    Attributes,
     #[error("a file with a set-uid or set-gid bit")]
     SetId,
     #[error("a file with capabilities")]

@@ -326,11 +326,16 @@ impl<'m> Import<'_, 'm> {
         self.meter.phase(Phase::Checking, 0)?;
         let described = tree::describe(&mut folder::open_at(&stage.rootfs())?, self.edition, self.meter)?;
         let digest = described.digest();
-        for (what, files) in
-            [("file capabilities", &left_out.incapable), ("ACLs or extended attributes", &left_out.without_xattrs)]
-        {
-            if let (Err(_), [first, ..]) = (self.expect(digest), files.as_slice()) {
-                return Err(ImportError::Incapable { what, digest, file: first.to_string() });
+        // A digest names the tree without them. For a distribution's image there is nothing better to be had.
+        let accepts_loss = self.request.expected == Some(digest)
+            || self.request.expected.is_none() && matches!(self.request.kind, Source::Catalogue(_));
+        let losses = [
+            ("file capabilities", "capabilities", &left_out.incapable),
+            ("ACLs or extended attributes", "attributes", &left_out.without_xattrs),
+        ];
+        for (what, option, files) in losses {
+            if let Some(file) = files.first().filter(|_| !accepts_loss) {
+                return Err(ImportError::Incapable { what, option, digest, file: file.to_string() });
             }
         }
         self.expect(digest)?;

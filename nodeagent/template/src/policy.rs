@@ -37,6 +37,8 @@ pub struct Policy {
     pub set_id: Treatment,
     /// File capabilities. Kept by default: they give a program no more than its container has.
     pub capabilities: Treatment,
+    /// ACLs and attributes `user.*`. Kept by default.
+    pub attributes: Treatment,
     /// Device nodes. Refused by default: the runtime creates those that a container may use, and on a machine that mounts the
     /// storage without `nodev` they would give access to its hardware.
     pub devices: Treatment,
@@ -53,6 +55,7 @@ impl Default for Policy {
         Policy {
             set_id: Treatment::Keep,
             capabilities: Treatment::Keep,
+            attributes: Treatment::Keep,
             devices: Treatment::Refuse,
             in_dev: Treatment::LeaveOut,
             fifos: Treatment::Refuse,

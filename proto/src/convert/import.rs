@@ -69,6 +69,7 @@ impl Import {
             plain_http: *plain_http,
             set_id: of(v1::TemplateTrait::SetId),
             capabilities: of(v1::TemplateTrait::Capabilities),
+            attributes: of(v1::TemplateTrait::Attributes),
             devices: of(v1::TemplateTrait::Devices),
             fifos: of(v1::TemplateTrait::Fifos),
             claim: format!("{}/{}", id.session, id.sequence),
@@ -150,7 +151,7 @@ impl Import {
 /// Returns how the same content can be imported again: an image by its digest, because a tag may change. Empty if that
 /// is not known.
 fn origin(order: &wire::ImportTemplate, manifest: &str) -> String {
-    let said = [order.set_id, order.capabilities, order.devices, order.fifos];
+    let said = [order.set_id, order.capabilities, order.attributes, order.devices, order.fifos];
     let as_usual = said.iter().all(|treatment| *treatment == TemplateTreatment::default() as i32);
     let is_public_image = !order.source.starts_with('/')
         && !order.source.contains("://")

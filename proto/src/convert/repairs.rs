@@ -68,6 +68,12 @@ pub(super) fn undelete(request: &v1::UndeleteContainerRequest, state: &State) ->
             .hint("`quoratectl storage leftovers STORAGE` lists those; `quoratectl backup restore` brings back others"),
         });
     };
+    if let Some(mount) = cluster::apply::lost_mount(state, deleted).filter(|_| !request.force) {
+        let problem = format!("{text} had {mount}, which is gone or no longer accepts it");
+        let hint =
+            "--force, or `force` in the API, brings it back without that; add the mount again before you start it";
+        return Err(ConvertError::invalid("container", problem).hint(hint));
+    }
     let name = if request.name.is_empty() { deleted.container.spec.name.clone() } else { name("name", &request.name)? };
     Ok(Command::Repair(RepairCommand::Undelete { container: deleted.container.id, name }))
 }

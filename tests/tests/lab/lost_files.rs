@@ -40,6 +40,7 @@ fn container_without_its_volume_waits_and_has_three_ways_back() {
             let aside = lose(lab, name, &part);
             refused(lab, &format!("backup create {name}"), "volume is missing");
             refused(lab, &format!("snapshot create {name} empty"), "volume is missing");
+            refused(lab, &format!("container clone {name} empty"), "volume is missing");
             refused(lab, &format!("container start {name} --wait"), "volume is missing");
             assert!(await_alarm(lab, &format!("volume-missing/{name}"), true).contains("--afresh"));
             assert!(!part.exists(), "nothing is in the way of its return");
@@ -93,6 +94,7 @@ fn templates_take_no_files_away_unnoticed() {
         add_storages(lab);
         let tree = lab.dir.join("shell");
         fs::create_dir(tree.join("data")).and_then(|()| fs::write(tree.join("data/seed"), "sown")).expect("a file");
+        std::os::unix::fs::chown(tree.join("data"), Some(70), Some(71)).expect("an owner");
         fs::write(tree.join("etc/customers"), "ann").expect("a file");
         let import = format!("--storage shared --from {}", tree.display());
         lab.line(&format!("template import gold {import}"));
@@ -101,7 +103,17 @@ fn templates_take_no_files_away_unnoticed() {
             assert_eq!(script(lab, name, "cat /data/seed; rm /data/seed"), "sown");
             lab.line(&format!("container restart {name} --wait"));
             script(lab, name, "test ! -e /data/seed");
+            assert_eq!(script(lab, name, "stat -c %u:%g /data"), "70:71\n");
         }
+        // A volume that returns just before `--afresh` is not seeded again.
+        script(lab, "db", "echo grown >/data/seed");
+        let place = volume(lab, "shared", "db");
+        let aside = lose(lab, "db", &place);
+        refused(lab, "container start db --wait", "volume is missing");
+        lab.line("container stop db --wait");
+        fs::rename(aside, place).expect("it is put back");
+        lab.line("container start db --afresh --wait");
+        assert_eq!(script(lab, "db", "cat /data/seed"), "grown\n");
         lab.line("container delete system --wait");
 
         refused(lab, "container set db --template shell", "--change-template");
@@ -118,6 +130,7 @@ fn templates_take_no_files_away_unnoticed() {
         let _ = fs::remove_dir_all(lab.dir.join("images/templates"));
         fs::write(copy.join("etc/customers"), "bob").expect("damaged");
         refused(lab, "template verify gold", "damaged");
+        refused(lab, "template sync gold --storage shared", "no sound copy");
         await_alarm(lab, "template-missing/gold", true);
         assert!(lab.say(&["--timeout", "3s", "container", "start", "db", "--wait"]).is_err());
         lab.line(&format!("template sync gold {import}"));

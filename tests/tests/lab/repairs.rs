@@ -41,6 +41,7 @@ fn a_broken_or_deleted_container_comes_back_on_every_folder_storage() {
             lab.line(&format!("backup restore {name} --path /bin/busybox"));
             lab.line(&format!("container cp {name}:/data/note {file}"));
             lab.line(&format!("container cp {file} {name}:/etc/note"));
+            says(lab, &format!("container cp {name}:/srv {file}.srv"), "would lack its files");
             says(lab, &format!("container cp {}/media {name}:/srv", lab.dir.display()), "Read-only");
             let _ = say(lab, &format!("container cp {file} {name}:/etc/link"));
             assert!(fs::metadata(format!("{file}.outside")).is_err(), "a link has led out of the container");
@@ -56,7 +57,12 @@ fn a_broken_or_deleted_container_comes_back_on_every_folder_storage() {
         says(lab, "container set images-back --disk 100MiB", "has 256 MiB, and cannot shrink");
         lab.line("container set images-back --disk 2TiB");
         lab.line("container set images-back --disk 2GiB");
-        lab.line("container delete shared-back --wait");
+        for name in ["shared-back", "images-back", "local-back"] {
+            lab.line(&format!("container delete {name} --wait"));
+        }
+        lab.line("folder remove media");
+        says(lab, "container undelete images-back", "had folder media");
+        says(lab, "container undelete images-back --force", "back, without folder media");
         says(lab, "storage leftovers shared", "shared-back");
         lab.line("storage discard shared --all");
         says(lab, "container undelete shared-back", "there is no deleted container");

@@ -215,6 +215,7 @@ fn agent_hears() -> Vec<to_agent::Message> {
         claim: "ab/1".into(),
         over_others: false,
         catalogue: Default::default(),
+        attributes: Default::default(),
         empty: Default::default(),
         password: Default::default(),
         upload: Default::default(),

@@ -8,15 +8,31 @@ use super::{Done, Kind, Outcome, Rejected, Step, mirror_work, not_found, wrong_s
 use crate::event::RepairNews;
 use crate::level::{REPAIRS, WAYS_BACK};
 use crate::model::container::{Container, ContainerSpec, Desired, Placement, Unplaced};
+use crate::model::disk::DiskUse;
 use crate::model::ids::{ContainerId, Epoch, Name, NodeId};
 use crate::model::mirror::{CopyState, Mirror};
 use crate::model::network::{Address, Attachment};
 use crate::model::repairs::{DELETED_MAX, DeletedContainer};
 use crate::model::storage::{Storage, StorageKind};
 use crate::model::template::Template;
+use crate::state::State;
 
 /// Maximum length of a template's name to which a number can be added.
 const STEM_MAX: usize = 50;
+
+/// Returns a shared disk or folder that `deleted` would come back without, as `disk NAME`.
+pub fn lost_mount(state: &State, deleted: &DeletedContainer) -> Option<String> {
+    let spec = &deleted.container.spec;
+    let disk = spec.disks.iter().find(|it| !gets_disk_back(state, deleted, spec, it));
+    let folder = spec.folders.iter().find(|it| state.externals().mounted(it).is_none());
+    disk.map(|it| format!("disk {}", it.disk)).or(folder.map(|it| format!("folder {}", it.folder)))
+}
+
+fn gets_disk_back(state: &State, deleted: &DeletedContainer, spec: &ContainerSpec, part: &DiskUse) -> bool {
+    let alone = ContainerSpec { disks: [part.clone()].into(), ..spec.clone() };
+    let is_same = state.disk(&part.disk).is_some_and(|disk| disk.id.0 < deleted.next_id);
+    is_same && super::disks::uses(state, &alone).is_ok()
+}
 
 impl Step<'_> {
     /// Errs if the container is protected. Otherwise notes who deletes it, if it has files that can be brought back.
@@ -292,11 +308,8 @@ impl Step<'_> {
             keeps(super::services::memberships(state, &alone).is_ok(), Kind::Service, &part.service)
         });
         spec.services = services.cloned().collect();
-        let disks = whole.disks.iter().filter(|&part| {
-            let alone = ContainerSpec { disks: [part.clone()].into(), ..whole.clone() };
-            let is_same = state.disk(&part.disk).is_some_and(|disk| disk.id.0 < deleted.next_id);
-            keeps(is_same && super::disks::uses(state, &alone).is_ok(), Kind::Disk, &part.disk)
-        });
+        let disks =
+            whole.disks.iter().filter(|it| keeps(gets_disk_back(state, deleted, &whole, it), Kind::Disk, &it.disk));
         spec.disks = disks.cloned().collect();
         let folders =
             whole.folders.iter().filter(|it| keeps(state.externals().mounted(it).is_some(), Kind::Folder, &it.folder));

@@ -56,6 +56,7 @@ pub mod recovery;
 #[cfg(test)]
 mod tests;
 
+pub use deleted::lost_mount;
 pub use mirrors::check_mirror_finding;
 pub use reservations::check_disk_finding;
 pub use services::check_finding;

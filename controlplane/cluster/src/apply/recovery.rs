@@ -267,6 +267,14 @@ mod tests {
     }
 
     #[test]
+    fn only_a_container_that_has_run_needs_its_volume_afterwards() {
+        let mut story = TestCluster::with_nodes(2);
+        let (used, new) = (story.run(spec("web")), story.create(spec("db")));
+        let story = recovered(story, LogsRead::Majority);
+        assert_eq!([used, new].map(|id| story.container(id).has_used_volume()), [true, false]);
+    }
+
+    #[test]
     fn everything_is_kept_and_nothing_that_was_granted_counts() {
         let mut story = TestCluster::with_nodes(2);
         let web = story.run(spec("web"));

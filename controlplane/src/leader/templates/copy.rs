@@ -128,7 +128,7 @@ impl<'a> Copier<'a> {
             return Ok(self.result(node, true, None));
         }
         let name = &self.template.name;
-        let text = format!("{} finds {name} on no other storage, and it was not imported from a registry", node.name);
+        let text = format!("{} finds no sound copy of {name}, and it was not imported from a registry", node.name);
         let mut last_problem = Problem::new(Code::FailedPrecondition, "no-source", text)
             .hint("give a source that this node can read with --from");
         for source in self.sources(&found) {
@@ -139,10 +139,12 @@ impl<'a> Copier<'a> {
                 Err(problem) => last_problem = problem,
             }
         }
+        // The reports of nodes may be older than the verification that has found the damage.
+        let is_damaged = found[self.target].presence() == TemplatePresence::Damaged;
         let holder = match files::holder_of(state, self.template, node.id) {
             _ if !request.source.is_empty() => None,
-            Some(holder) => Some(holder),
-            None => self.unreported.get_or_init(|| self.find_unreported()).await.clone(),
+            Some(holder) if !is_damaged => Some(holder),
+            _ => self.unreported.get_or_init(|| self.find_unreported()).await.clone(),
         };
         let (holder, path) = holder.ok_or(last_problem)?;
         let from = format!("node {}", holder.name);

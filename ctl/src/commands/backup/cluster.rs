@@ -411,7 +411,11 @@ async fn prepare(session: &Session, rebuild: &mut Rebuild<'_>, manifest: &v1::Ma
                 }
             }
             Err(error) if is_used => return Err(error),
-            Err(error) => rebuild.note(format!("storage {} is left out: {error:#}", saved.name)),
+            Err(error) => {
+                rebuild.note(format!("storage {} is left out: {error:#}", saved.name));
+                // A rehearsal must not have the storages of the real cluster.
+                rebuild.missing.extend((!rebuild.is_rehearsal).then(|| format!("storage {}", saved.name)));
+            }
         }
     }
     for template in &manifest.templates {

@@ -11,7 +11,6 @@ mod settings;
 mod targets;
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use backup_history::{short, unreadable_note};
@@ -253,7 +252,7 @@ pub async fn run(session: &Session, command: Backup) -> Result<()> {
 async fn set(session: &Session, Set { container, before, after, mut exclude, pause_max, off, on }: Set) -> Result<()> {
     let request = v1::GetContainerRequest { container: container.clone(), ..Default::default() };
     let found = session.client.ask(request).await.with_context(|| format!("read {container}"))?;
-    let v1::ContainerSpec { name, disks, .. } = found.container.and_then(|it| it.spec).unwrap_or_default();
+    let v1::ContainerSpec { name, .. } = found.container.and_then(|it| it.spec).unwrap_or_default();
     let update_mask = masks::given([
         ("backup.off", off || on),
         ("backup.before", before.is_some()),
@@ -263,11 +262,6 @@ async fn set(session: &Session, Set { container, before, after, mut exclude, pau
     ])?;
     let (before, after) = (before.map(words).unwrap_or_default(), after.map(words).unwrap_or_default());
     exclude.retain(|path| !path.is_empty());
-    let covers = |point: &str| exclude.iter().any(|it| Path::new(point).starts_with(it.trim_end_matches(['/', '*'])));
-    if let Some(disk) = disks.iter().find(|it| covers(&it.path)) {
-        let text = format!("disk {} would still be saved, because only paths inside a disk can be excluded", disk.name);
-        bail!(CliError::refused(text, format!("exclude paths below {}", disk.path)));
-    }
     let backup = Some(v1::BackupSpec { off, before, after, exclude, pause_max_ms: pause_max });
     let spec = Some(v1::ContainerSpec { name, backup, ..Default::default() });
     let request = v1::ApplyContainerRequest { spec, update_mask, ..Default::default() };
@@ -320,16 +314,8 @@ async fn choose(
         even_if_flawed: purpose == Purpose::Look,
     };
     let found = session.client.ask_slowly(request).await.context(doing)?;
-    ensure_not_later(found.backup.as_slice(), which.at)?;
     found.notes.iter().for_each(|note| eprintln!("note: {note}"));
     Ok(found)
-}
-
-/// A member of 0.5.0 ignores the time, and would restore the newest files.
-fn ensure_not_later(backups: &[v1::Backup], at: Option<i64>) -> Result<()> {
-    let is_later = at.is_some_and(|at| backups.iter().any(|it| it.taken_unix_ms > at));
-    ensure!(!is_later, CliError::refused("the cluster is too old for --at", "upgrade it, or give --backup ID"));
-    Ok(())
 }
 
 /// Prints a list of backups. An unknown name is no error, because scripts ask whether a deleted container has any.
@@ -341,6 +327,7 @@ async fn print_list(session: &Session, name: &str, reply: &v1::ListBackupsReply)
     let backups = if is_brief() { without_old_manifests(&reply.backups) } else { reply.backups.clone() };
     let left_out = runs::manifests_left_out(reply.backups.len() - backups.len());
     session.print("ListBackupsReply", reply, || listed(&backups, session.is_wide()) + &left_out + more);
+    ensure!(reply.unreadable.is_empty(), "the list is incomplete; see \"Repair a target\" in backups.md");
     Ok(())
 }
 
@@ -382,7 +369,6 @@ async fn latest(session: &Session, target: &str, at: Option<i64>) -> Result<Vec<
     if !reply.unreadable.is_empty() && at.is_none() {
         bail!(CliError::refused("a newer backup may be lost", "--at now takes the newest that can be read"));
     }
-    ensure_not_later(&reply.backups, at)?;
     ensure!(!reply.more, "{target} has backups of more than 10,000 containers and disks; restore them by their ids");
     Ok(reply.backups)
 }

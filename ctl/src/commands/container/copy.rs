@@ -112,13 +112,6 @@ async fn put(session: &Session, source: &Path, start: v1::CopyStart) -> Result<(
 async fn get(session: &Session, start: v1::CopyStart, target: &str) -> Result<()> {
     let ((stream, output), source, target) = (io::pipe()?, PathBuf::from(&start.path), target.to_owned());
     let owners = if start.keeps_owners { Owners::OfStream } else { Owners::OfTarget(None) };
-    let container = super::get(session, &start.container).await?;
-    let spec = container.spec.filter(|_| container.is_in_rescue).unwrap_or_default();
-    let mut points = spec.disks.iter().map(|it| &it.path).chain(spec.folders.iter().map(|it| &it.path));
-    if let Some(point) = points.find(|point| Path::new(point).starts_with(&source)) {
-        let text = format!("{point} is not mounted while {} is stopped, so the copy would lack its files", spec.name);
-        bail!(CliError::refused(text, "start the container, or copy the paths beside it"));
-    }
     let sender = Program::start(session, start).await?;
     let receiving = tokio::task::spawn_blocking(move || {
         let mut stream = BufReader::with_capacity(PIECE_BYTES, stream);

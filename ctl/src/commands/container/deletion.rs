@@ -17,6 +17,9 @@ pub struct Undelete {
     /// Name that it gets [default: the one that it had]
     #[arg(long = "as", value_name = "NAME", default_value = "", hide_default_value = true)]
     name: String,
+    /// Bring it back although one of its shared disks or folders is gone
+    #[arg(long)]
+    force: bool,
 }
 
 pub(super) async fn delete(session: &Session, Target { container, wait, planning }: Target) -> Result<()> {
@@ -49,8 +52,8 @@ pub(super) async fn delete(session: &Session, Target { container, wait, planning
     ordered(session, &change, &format!("{container} is deleted"))
 }
 
-pub(super) async fn undelete(session: &Session, Undelete { container, name }: Undelete) -> Result<()> {
-    let request = v1::UndeleteContainerRequest { request_id: String::new(), container: container.clone(), name };
+pub(super) async fn undelete(session: &Session, Undelete { container, name, force }: Undelete) -> Result<()> {
+    let request = v1::UndeleteContainerRequest { request_id: String::new(), container: container.clone(), name, force };
     let reply = session.client.ask(request).await.with_context(|| format!("undelete {container}"))?;
     let name = reply.spec.as_ref().map_or(&container, |spec| &spec.name);
     // Its event names what it has lost meanwhile.

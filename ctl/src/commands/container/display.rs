@@ -269,7 +269,7 @@ fn lines(map: &BTreeMap<String, String>) -> String {
 
 /// Returns the reasons, most important first; `wide` adds the whole decision.
 pub(super) fn why(why: &v1::WhyReply, wide: bool) -> String {
-    let mut text = why.lines.join("\n");
+    let mut text = why.lines.iter().map(|line| crate::output::paragraph(line)).collect::<Vec<_>>().join("\n");
     let Some(decision) = why.decision.as_ref().filter(|_| wide) else { return text };
     text.push_str(&format!(
         "\n\ndecision {} ({}): {}; {} nodes could take it; chosen: {} (state of revision {})\n",
@@ -390,6 +390,12 @@ mod tests {
             count_growth_as_done(&Session::new(cli.global).expect("a session"), &mut container).await;
             assert_eq!(awaited(&container).contains("2GiB"), waits, "{}", awaited(&container));
         }
+    }
+
+    #[test]
+    fn a_line_break_in_a_reason_forges_no_line() {
+        let reply = v1::WhyReply { lines: vec!["held: a\nweb runs".into(), "b".into()], ..Default::default() };
+        assert_eq!(why(&reply, false), "held: a\n  web runs\nb");
     }
 
     #[test]

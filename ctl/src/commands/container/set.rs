@@ -117,10 +117,6 @@ pub async fn run(session: &Session, asked: Set) -> Result<()> {
     }
     spec.networks = super::attachments::changed(spec.networks, &remove_network, add_network);
     let is_program = !spec.command.is_empty() && spec.privileges() != v1::Privileges::System;
-    if is_program && spec.ssh_keys.iter().any(|key| !before.ssh_keys.contains(key)) {
-        let text = format!("{container} runs a program, and SSH keys are written only for a system or an init");
-        bail!(CliError::refused(text, "add the key inside with `quoratectl container exec`"));
-    }
     if !is_program && before.ssh_keys.iter().any(|key| !spec.ssh_keys.contains(key)) {
         eprintln!("note: earlier SSH keys work until you remove them from /root/.ssh/authorized_keys inside");
     }

@@ -96,6 +96,7 @@ pub async fn fetch(session: &Session, alias: &str, storage: &str, node: &str) ->
         progress.line(&format!("template {} is pinned to {}", it.name, it.digest));
     }
     drop(telling);
+    reply.notes.iter().for_each(|note| eprintln!("note: {}", crate::output::escaped(note)));
     super::sync::spread(session, reply.template.as_ref(), storage).await;
     Ok(())
 }

@@ -154,13 +154,15 @@ pub enum Template {
     },
 }
 
-/// Contents of a template that could harm a node.
+/// Contents of a template that could harm a node, or that some storages cannot keep.
 #[derive(Clone, Copy, ValueEnum)]
 pub enum Trait {
     /// Set-uid and set-gid bits
     SetId,
     /// File capabilities
     Capabilities,
+    /// ACLs and extended attributes
+    Attributes,
     /// Device nodes
     Devices,
     /// Fifos and sockets
@@ -172,6 +174,7 @@ impl Trait {
         let it = match self {
             Trait::SetId => v1::TemplateTrait::SetId,
             Trait::Capabilities => v1::TemplateTrait::Capabilities,
+            Trait::Attributes => v1::TemplateTrait::Attributes,
             Trait::Devices => v1::TemplateTrait::Devices,
             Trait::Fifos => v1::TemplateTrait::Fifos,
         };

@@ -188,6 +188,10 @@ impl StorageDriver for Folder {
     }
 
     fn take_for_job(&self, claim: &Claim, spec: &VolumeSpec, job: &AreaJob) -> Result<(jobs::JobPlan, Writes)> {
+        // A source on a device is checked when that is mounted.
+        if let (AreaOperation::Fill { from, snapshot: None }, None) = (&job.operation, &job.source) {
+            self.require_volume(*from, &VolumeSpec { access: cluster::VolumeAccess::Open, ..spec.clone() })?;
+        }
         // A restore is a way back from a missing volume.
         if !matches!(job.operation, AreaOperation::Fill { .. } | AreaOperation::Retrieve { .. }) {
             self.require_volume(claim.container, spec)?;

@@ -296,7 +296,8 @@ fn entries_are_left_out_on_request() {
         .end();
     let mut order = fixture.order(fixture.file("a.tar", &archive));
     let strip = Treatment::LeaveOut;
-    order.policy = Policy { set_id: strip, capabilities: strip, devices: strip, in_dev: strip, fifos: strip };
+    order.policy =
+        Policy { set_id: strip, capabilities: strip, attributes: strip, devices: strip, in_dev: strip, fifos: strip };
     let imported = run(&order).expect("imports");
     let mut notes = imported.notes.clone();
     notes.sort();
@@ -329,9 +330,14 @@ fn storage_that_cannot_keep_capabilities_gets_the_rest_and_the_files_are_named()
             .extended(&[("SCHILY.xattr.security.capability", &capability)])
             .file_with("ping", 0o755, b"x")
             .end();
-        let imported = fixture.import_tar(&archive).expect("imports");
-        let note = "the storage cannot keep file capabilities, so only root can use what they allow in ping";
-        assert_eq!(imported.notes, [note]);
+        let error = fixture.import_tar(&archive).expect_err("ping would not work").line();
+        assert!(error.contains("\"ping\"") && error.contains("--leave-out capabilities"), "{error}");
+        let mut order = fixture.order(fixture.file("again", &archive));
+        order.policy.capabilities = Treatment::LeaveOut;
+        let digest = run(&order).expect("imports").digest;
+        assert!(error.contains(&format!("--digest {digest}")), "{error}");
+        (order.policy, order.expected) = (Policy::default(), Some(digest));
+        run(&order).expect("the digest names the tree without them");
         // The tree without capabilities has another digest than the expected one.
         let mut order = fixture.order(fixture.file("other", &gzip(&archive)));
         order.expected = Some(Digest::of(b"with capabilities"));

@@ -79,13 +79,20 @@ fn acls_and_attributes_are_kept_in_every_form_and_are_part_of_the_digest() {
     assert!(error.ends_with("secret is changed"), "{error}");
 }
 
+fn loses_its_acl_only_on_request(fixture: &Fixture, archive: &[u8]) {
+    let mut order = fixture.order(fixture.file("lossy", archive));
+    let error = run(&order).expect_err("the ACL would be lost").line();
+    assert!(error.contains("\"secret\"") && error.contains("--leave-out attributes"), "{error}");
+    order.policy.attributes = template::Treatment::LeaveOut;
+    let imported = run(&order).expect("imports");
+    assert_eq!(mode(&fixture.root(&imported).join("secret")), 0o600);
+}
+
 #[test]
 fn an_acl_with_an_unknown_name_gives_way_to_a_narrower_mode() {
     let fixture = Fixture::new();
     let archive = Tar::default().extended(&[("SCHILY.acl.access", TEXT)]).file_with("secret", 0o660, b"x");
-    let imported = fixture.import_tar(&archive.end()).expect("imports");
-    assert_eq!(mode(&fixture.root(&imported).join("secret")), 0o600);
-    assert!(matches!(&imported.notes[..], [note] if note.ends_with(" in secret")), "{:?}", imported.notes);
+    loses_its_acl_only_on_request(&fixture, &archive.end());
     let error = fixture.import_tar(&with_secret(&[("SCHILY.acl.access", b"user:ann")])).expect_err("no ACL");
     assert!(error.line().contains("access control list"), "{error}");
 }
@@ -102,9 +109,7 @@ fn a_storage_without_acls_gets_a_narrower_mode() {
         mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC).expect("for itself");
         let fixture = Fixture::new();
         mount("none", fixture.storage(), "ramfs", MountFlags::empty(), None).expect("mounted");
-        let imported = fixture.import_tar(&with_secret(&[("SCHILY.acl.access", TEXT)])).expect("imports");
-        assert_eq!(mode(&fixture.root(&imported).join("secret")), 0o600);
-        assert!(matches!(&imported.notes[..], [note] if note.ends_with(" in secret")), "{:?}", imported.notes);
+        loses_its_acl_only_on_request(&fixture, &with_secret(&[("SCHILY.acl.access", TEXT)]));
         unmount(fixture.storage(), UnmountFlags::DETACH).expect("unmounted");
     };
     std::thread::scope(|scope| scope.spawn(import_there).join().expect("no panic"));

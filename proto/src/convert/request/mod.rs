@@ -320,7 +320,7 @@ mutations! {
     UncordonRequest, said, state => intent(state, &said.node, IntentOrder::Uncordon);
     DrainRequest, said, state => planned_work::drain(&said, state);
     ExpectRebootRequest, said, state => planned_work::expect_reboot(&said, state);
-    MaintainRequest, said, state => intent(state, &said.node, IntentOrder::Maintenance);
+    MaintainRequest, said, state => maintain(&said, state);
     ReturnRequest, said, state => intent(state, &said.node, IntentOrder::Return);
     ConfirmDownRequest, said, state => confirm_down(&said, state);
     RemoveNodeRequest, said, state => remove_node(&said, state);
@@ -592,6 +592,17 @@ fn confirm_down(request: &v1::ConfirmDownRequest, state: &State) -> Result<Comma
     Ok(Command::RecordFenced { node: node.id, incarnation, proof })
 }
 
+fn maintain(request: &v1::MaintainRequest, state: &State) -> Result<Command> {
+    let node = node(state, "node", &request.node)?;
+    if let Some(volume) = cluster::query::volumes::synced_from(state, node) {
+        let problem = format!("has the only current copy of {volume}, whose other copy is catching up");
+        return Err(
+            ConvertError::invalid("node", problem).hint("wait until `quoratectl status` has no alarm about copies")
+        );
+    }
+    intent(state, &request.node, IntentOrder::Maintenance)
+}
+
 fn remove_node(request: &v1::RemoveNodeRequest, state: &State) -> Result<Command> {
     let node = node(state, "node", &request.node)?;
     let is_only_here = |mirror: &cluster::Mirror| mirror.current().map(|copy| copy.node).eq([node.id]);
@@ -613,6 +624,7 @@ fn create_container(request: v1::CreateContainerRequest, state: &State) -> Resul
     let (said, desired) = (required("spec", said)?, desired_at_first(desired)?);
     let (spec, annotations) =
         spec::asked(said, state, &SpecDefaults::of_new(state)).map_err(|error| error.under("spec"))?;
+    ensure_effect(None, &spec)?;
     Ok(Command::CreateContainer { spec: Arc::new(spec), annotations: Arc::new(annotations), desired })
 }
 
@@ -632,6 +644,10 @@ fn apply_container(request: v1::ApplyContainerRequest, state: &State) -> Result<
     let defaults = there.map_or_else(|| SpecDefaults::of_new(state), |container| SpecDefaults::of(container));
     let (spec, annotations) = spec::asked(said, state, &defaults).map_err(|error| error.under("spec"))?;
     there.map_or(Ok(()), |there| templates::may_change(state, there, &spec)).map_err(|error| error.under("spec"))?;
+    // The restore of a cluster creates stopped containers, with whatever definition they had.
+    if there.is_some() || desired == Desired::Running {
+        ensure_effect(there.map(|it| &*it.spec), &spec)?;
+    }
     if let Some(there) = there.filter(|_| !change_template) {
         templates::ensure_kept(there, &spec).map_err(|error| error.under("spec"))?;
     }
@@ -650,6 +666,23 @@ fn apply_container(request: v1::ApplyContainerRequest, state: &State) -> Result<
         change: if restart { ChangeOfSpec::ByRestart } else { ChangeOfSpec::AtNextStart },
         if_revision: if_revision.map(cluster::Revision),
     })
+}
+
+/// Errs if `spec` has a setting without effect that is not in the definition from `before`.
+fn ensure_effect(before: Option<&cluster::ContainerSpec>, spec: &cluster::ContainerSpec) -> Result<()> {
+    let is_new_key = |key| before.is_none_or(|before| !before.ssh_keys.contains(key));
+    if !spec.gets_ssh_keys() && spec.ssh_keys.iter().any(is_new_key) {
+        let problem = format!("are written only for a system or an init, and {} runs a program", spec.name);
+        return Err(ConvertError::invalid("spec.ssh_keys", problem).hint("leave them out"));
+    }
+    let is_new_disk = |disk: &&cluster::DiskUse| before.is_none_or(|it| it.excluded_disks().all(|old| old != *disk));
+    if let Some(disk) = spec.excluded_disks().find(is_new_disk) {
+        let problem = format!("covers all of disk {}, which would still be saved", disk.disk);
+        return Err(
+            ConvertError::invalid("spec.backup.exclude", problem).hint(format!("exclude paths below {}", disk.path))
+        );
+    }
+    Ok(())
 }
 
 /// Reads whether a new container should run.

@@ -199,7 +199,7 @@ fn unreadable_snapshot_is_named_and_no_older_backup_is_taken_unasked() {
 
         let lab = &lab.replace();
         add_vault(lab);
-        assert_eq!(lab.line("backup list")["unreadable"], json!([newer]));
+        refused(lab, "backup list", &named);
         refused(lab, "backup restore web", &named);
         refused(lab, "backup restore other", &named);
         refused(lab, "backup restore-cluster --old-cluster-is-off", &named);
@@ -225,6 +225,7 @@ fn snapshot_of_a_failed_run_neither_becomes_good_nor_pushes_out_the_good_one() {
         assert_eq!(status(lab, "web")["good"]["id"], good);
         let listed = backups_of(lab, "web");
         assert_eq!(listed[1]["id"], good);
+        refused(lab, "backup restore web --as look", &format!("known to be good is {good:.8}"));
 
         // `restic tag`, like `copy` and `repair`, gives a voided snapshot another id.
         let failed = listed[0]["id"].as_str().expect("an id");

@@ -1,6 +1,7 @@
 //! The spec of a container: everything that its owner asks for.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -312,6 +313,22 @@ impl ContainerSpec {
             Some(point) => Err(Reason::MountedOnlyWhileRunning { path: point.into(), container: self.name.clone() }),
             None => Ok(()),
         }
+    }
+
+    /// Returns a mount point at or below `path`.
+    pub fn mount_point_within(&self, path: &str) -> Option<&str> {
+        self.mount_points().find(|point| Path::new(point).starts_with(path))
+    }
+
+    /// Returns its disks that an exclusion covers as a whole. Backups leave out only paths inside a disk.
+    pub fn excluded_disks(&self) -> impl Iterator<Item = &DiskUse> {
+        let folders = || self.backup.exclude.iter().map(|it| it.trim_end_matches(['/', '*']));
+        self.disks.iter().filter(move |disk| folders().any(|folder| Path::new(&*disk.path).starts_with(folder)))
+    }
+
+    /// Whether its SSH keys are written to its files.
+    pub fn gets_ssh_keys(&self) -> bool {
+        self.command.is_empty() || self.privileges == Privileges::System
     }
 
     /// Returns the paths of its shared disks and folders, without devices.

@@ -60,6 +60,16 @@ pub enum Owner<'s> {
     Disk(&'s Disk),
 }
 
+/// Returns the name of a volume whose other copy is being synced from `node`.
+pub fn synced_from(state: &State, node: &crate::Node) -> Option<String> {
+    node.up()?;
+    let is_source = |mirror: &&Arc<Mirror>| {
+        let mut others = mirror.copies.iter().filter(|copy| copy.node != node.id);
+        mirror.copy_on(node.id).is_some() && others.any(|copy| matches!(copy.state, crate::CopyState::Syncing(_)))
+    };
+    state.mirrors().find(is_source).map(|mirror| state.volume_name(mirror.volume))
+}
+
 impl State {
     /// By volume, ascending.
     pub fn mirrors(&self) -> impl Iterator<Item = &Arc<Mirror>> {

@@ -36,7 +36,7 @@ pub fn missing(state: &State) -> impl Iterator<Item = (String, AlarmText)> {
         ))
         .then(format!(
             "run `quoratectl template sync {template} --storage {} --from SOURCE`, or let `quoratectl backup restore \
-             {name} --as COPY` bring it back",
+             {name} --as COPY` bring it back from a backup that has it whole",
             first.spec.storage
         ));
         Some((template.to_string(), text))

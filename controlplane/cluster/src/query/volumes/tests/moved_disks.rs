@@ -203,6 +203,18 @@ fn image_of_a_stale_copy_is_rebuilt_only_while_there_is_a_source() {
 }
 
 #[test]
+fn only_the_source_of_a_sync_is_needed_for_it() {
+    let mut story = cluster(&["", ""]);
+    let web = run_whole(&mut story, "web");
+    for (state, needed) in [(CopyState::Syncing(50), [Some("web".to_owned()), None]), (CopyState::Ready, [None, None])]
+    {
+        says(&mut story, web, N[2], state, None);
+        let synced = |node| crate::query::volumes::synced_from(&story.state, story.state.node(node).unwrap());
+        assert_eq!([N[1], N[2]].map(synced), needed);
+    }
+}
+
+#[test]
 fn source_of_an_unfinished_sync_is_not_removed() {
     for state in [CopyState::Syncing(50), CopyState::Unknown] {
         let mut story = cluster(&["", ""]);
