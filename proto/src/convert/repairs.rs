@@ -16,7 +16,7 @@ same_fields! {
     OomKills = wire::OomKills { epoch, count, at: at_unix_ms, limit_bytes, is_acknowledged }
     DeletedContainer = wire::DeletedContainer {
         container, at: at_unix_ms, revision, digests, next_id, mirror, discarded_on, removed_templates,
-        removed_storage,
+        removed_storage, origins,
     }
 }
 

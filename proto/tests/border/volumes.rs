@@ -75,6 +75,7 @@ fn snapshot_holds_deleted_containers() {
         discarded_on: [NodeId(1)].into(),
         removed_templates: Vec::new(),
         removed_storage: None,
+        origins: Default::default(),
     };
     let removed_templates = persistent.templates.values().cloned().collect();
     let removed_storage = persistent.storages.values().next().cloned();

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use super::{Done, Kind, Outcome, Rejected, Step, mirror_work, not_found, wrong_state};
 use crate::event::RepairNews;
-use crate::level::{REPAIRS, WAYS_BACK};
+use crate::level::{REPAIRS, V0_7, WAYS_BACK};
+use crate::model::backup::Subject;
 use crate::model::container::{Container, ContainerSpec, Desired, Placement, Unplaced};
 use crate::model::disk::DiskUse;
 use crate::model::ids::{ContainerId, Epoch, Name, NodeId};
@@ -65,7 +66,12 @@ impl Step<'_> {
             state.set_deleted(oldest.container.id, None);
         }
         let digest = |name| state.template(name).map(|it| Arc::clone(&it.digest)).unwrap_or_default();
+        let origin_on = |target: &Name| {
+            let coverage = state.coverage(target, Subject::Container(id)).filter(|it| !it.origin.is_empty())?;
+            state.has_level(V0_7).then(|| (target.to_string(), coverage.origin.to_string()))
+        };
         let deleted = DeletedContainer {
+            origins: Arc::new(state.persistent.backups.targets.keys().filter_map(origin_on).collect()),
             at: state.clock(),
             revision: self.index,
             digests: container.spec.templates().map(digest).collect(),
@@ -216,6 +222,11 @@ impl Step<'_> {
             ..Container::clone(before)
         });
         deleted.mirror.iter().for_each(|mirror| self.revive_mirror(Mirror::clone(mirror)));
+        for (target, origin) in deleted.origins.iter() {
+            if let Ok(target) = Name::new(target) {
+                self.change_coverage(&target, Subject::Container(id), |it| it.origin = origin.as_str().into());
+            }
+        }
         self.redefines = true;
         let without = if lost.is_empty() { String::new() } else { format!(", without {}", lost.join(", ")) };
         let was_namesake = |it: &&Arc<DeletedContainer>| it.container.spec.name == before.spec.name;

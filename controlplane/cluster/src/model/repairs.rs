@@ -1,6 +1,7 @@
 //! Records and commands for trouble inside a container, and for mistakes of operators: OOM kills, forced stops, deleted
 //! containers, and calls that change nothing in the state.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -35,6 +36,9 @@ pub struct DeletedContainer {
     /// Its storage, if that was removed since. It comes back only on a storage that is added at the same place.
     #[added(9)]
     pub removed_storage: Option<Arc<Storage>>,
+    /// The [`crate::Coverage::origin`] on each target that it was restored from. It may have no other backups.
+    #[added(10)]
+    pub origins: Arc<BTreeMap<String, String>>,
 }
 
 impl Container {

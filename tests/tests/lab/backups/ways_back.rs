@@ -339,6 +339,8 @@ fn rehearsal_leaves_the_storage_and_the_templates_of_the_real_cluster_alone() {
         for line in ["container delete web --wait", "template remove shell", "container undelete web"] {
             lab.line(line);
         }
+        // Its only backups are those that it was restored from.
+        lab.line("backup restore web --plan");
         lab.line("container start web --wait");
         for line in ["container delete web --wait", "storage discard shared --all", "template remove shell"] {
             lab.line(line);
