@@ -7,6 +7,7 @@ mod crowds;
 mod disk_faults;
 mod encryption;
 mod features;
+mod lost_files;
 mod mirror_failures;
 mod power_cuts;
 mod san;
