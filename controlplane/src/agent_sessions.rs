@@ -291,6 +291,9 @@ fn level_of(what: &agent_task::What) -> u32 {
         agent_task::What::ReadCatalogue(_) | agent_task::What::WriteUpload(_) | agent_task::What::AskDhcp(_) => {
             proto::level::EXTERNALS
         }
+        agent_task::What::ImportTemplate(it) if it.attributes() != proto::wire::TemplateTreatment::Unspecified => {
+            cluster::level::V0_7
+        }
         agent_task::What::ImportTemplate(it)
             if it.empty
                 || it.source.contains("://")

@@ -318,8 +318,10 @@ async fn read_newest(
         backup_history::choice::ensure_sound(chosen.backup)?;
     }
     // The last good backup is no news to somebody who asks for an older one.
-    match chosen.last_good.take().filter(|_| until_unix_ms == 0) {
+    let is_too_late = |good: &cluster::Backup| until_unix_ms != 0 && state.date(good.at).0 > until_unix_ms;
+    match chosen.last_good.take().filter(|_| !living.good(kind, &asked.name).is_some_and(is_too_late)) {
         Some(doubt) if !asked.even_if_flawed => {
+            chosen.ensure_newest(&all.unreadable)?;
             return Err(Problem::new(Code::FailedPrecondition, "ambiguous", doubt).hint("choose one with --backup ID"));
         }
         doubt => chosen.notes.extend(doubt),

@@ -47,11 +47,8 @@ pub enum ImportError {
     Bomb { at: String, ratio: u64 },
     #[error("{what} has digest {found}, expected {wanted}")]
     Digest { what: String, wanted: Digest, found: Digest },
-    #[error(
-        "{file:?} and perhaps others would lose their {what} on this storage; `--leave-out {option}` imports the rest, \
-         and so does `--digest {digest}`"
-    )]
-    Incapable { what: &'static str, option: &'static str, digest: Digest, file: String },
+    #[error("{file:?} and perhaps others would lose their {what} on this storage; {way_out}")]
+    Incapable { what: &'static str, file: String, way_out: String },
     #[error("{what} has {found} bytes, expected {wanted}")]
     Size { what: String, wanted: u64, found: u64 },
     #[error("{what}")]

@@ -333,9 +333,15 @@ impl<'m> Import<'_, 'm> {
             ("file capabilities", "capabilities", &left_out.incapable),
             ("ACLs or extended attributes", "attributes", &left_out.without_xattrs),
         ];
-        for (what, option, files) in losses {
+        let options: Vec<&str> = losses.iter().filter(|(.., files)| !files.is_empty()).map(|it| it.1).collect();
+        let option = options.join(",");
+        for (what, _, files) in losses {
             if let Some(file) = files.first().filter(|_| !accepts_loss) {
-                return Err(ImportError::Incapable { what, option, digest, file: file.to_string() });
+                let way_out = match self.request.expected {
+                    Some(_) => format!("without them the template has digest {digest}, not the one that is expected"),
+                    None => format!("`--leave-out {option}` imports the rest, and so does `--digest {digest}`"),
+                };
+                return Err(ImportError::Incapable { what, file: file.to_string(), way_out });
             }
         }
         self.expect(digest)?;

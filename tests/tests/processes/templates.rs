@@ -399,12 +399,15 @@ fn templates_are_brought_to_another_storage_once_and_checked_there() {
     let own = second.display().to_string();
     assert!(app.starts_with(&own) && os.starts_with(&own) && app != os, "{layers}");
 
-    // A damaged copy is reported with the node that read it, and is not overwritten.
+    // A damaged copy is replaced from a sound one.
     let digest = imported.out.split("\"digest\": \"sha256:").nth(1).and_then(|it| it.get(..64)).expect("a digest");
     let stamp = second.join(format!("templates/sha256-{digest}/rootfs/etc/stamp"));
     std::fs::write(&stamp, "forged\n").expect("written");
-    let damaged = ctl(&cluster, &["template", "sync", "packed", "--storage", "second", "--verify"]);
-    assert!(damaged.code == Some(5) && damaged.err.contains("etc/stamp is changed"), "{damaged:?}");
+    let is_replaced = |storage: &str, stamp: &std::path::Path| {
+        good(&cluster, &["template", "sync", "packed", "--storage", storage, "--verify"]);
+        std::fs::read_to_string(stamp).expect("it is there") != "forged\n"
+    };
+    assert!(is_replaced("second", &stamp));
     // Another source is accepted only if its content is the same.
     let third = cluster.path().join("third");
     std::fs::create_dir(&third).expect("a folder");
@@ -416,10 +419,10 @@ fn templates_are_brought_to_another_storage_once_and_checked_there() {
     let same = good(&cluster, &[&from[..], &[&tree]].concat());
     assert_eq!(results(&same), [row(["packed", "node-1", "", "false"])]);
 
-    // Damage is also reported on a storage that is not the first by name.
-    std::fs::write(third.join(format!("templates/sha256-{digest}/rootfs/etc/stamp")), "forged\n").expect("written");
-    let damaged = ctl(&cluster, &["template", "sync", "packed", "--storage", "third", "--verify"]);
-    assert!(damaged.code == Some(5) && damaged.err.contains("etc/stamp is changed"), "{damaged:?}");
+    // Damage is also found on a storage that is not the first by name.
+    let stamp = third.join(format!("templates/sha256-{digest}/rootfs/etc/stamp"));
+    std::fs::write(&stamp, "forged\n").expect("written");
+    assert!(is_replaced("third", &stamp));
 
     let refused: [(&[&str], &str); 7] = [
         (&["none", "--storage", "second"], "there is no template none"),

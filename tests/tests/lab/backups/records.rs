@@ -225,7 +225,9 @@ fn snapshot_of_a_failed_run_neither_becomes_good_nor_pushes_out_the_good_one() {
         assert_eq!(status(lab, "web")["good"]["id"], good);
         let listed = backups_of(lab, "web");
         assert_eq!(listed[1]["id"], good);
-        refused(lab, "backup restore web --as look", &format!("known to be good is {good:.8}"));
+        for at in ["", " --at now"] {
+            refused(lab, &format!("backup restore web --as look{at}"), &format!("known to be good is {good:.8}"));
+        }
 
         // `restic tag`, like `copy` and `repair`, gives a voided snapshot another id.
         let failed = listed[0]["id"].as_str().expect("an id");

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use planted::planted;
 
 use super::{Rejected, Step, wrong_state};
+use crate::level::V0_7;
 use crate::model::container::Container;
 use crate::model::digest;
 use crate::model::ids::{ContainerId, Name, NodeId, VolumeId};
@@ -139,10 +140,13 @@ impl Step<'_> {
         let free = (1..=san::extents(self.state, lun)).filter(|extent| !taken.contains(extent));
         let added: Vec<u32> = free.take(lacking).collect();
         if added.len() == lacking {
+            // Of two volumes with one id, an adoption takes the higher serial. That must not be one that was given up.
+            let given_up = san::orphan(self.state, lun, held.volume).filter(|_| self.state.has_level(V0_7));
+            let least_serial = given_up.map_or(0, |it| it.serial.saturating_add(1));
             let volume = lun.volume_entry(held.volume);
             if own.is_empty() {
                 let unique = (self.state.cluster(), self.state.generation(), self.index, held.volume);
-                volume.serial = digest::of(&unique) as u64;
+                volume.serial = (digest::of(&unique) as u64).max(least_serial);
             }
             volume.extents = own.iter().copied().chain(added).collect();
         }
@@ -150,7 +154,7 @@ impl Step<'_> {
 
     /// Returns what is left of the volume of `container`, if it is on a LUN that has lost some of its labels.
     pub(in crate::apply) fn lost_on_lun(&self, container: &Container) -> Result<Option<LunVolume>, Rejected> {
-        let lun = self.state.lun(&container.spec.storage).filter(|_| self.state.has_level(crate::level::V0_7));
+        let lun = self.state.lun(&container.spec.storage).filter(|_| self.state.has_level(V0_7));
         let Some(volume) = lun.and_then(|lun| lun.volume(container.id.into())) else { return Ok(None) };
         let is_lost = match (volume.labelled as usize).cmp(&volume.extents.len()) {
             Ordering::Greater => true,

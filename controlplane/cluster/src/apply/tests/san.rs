@@ -220,7 +220,7 @@ fn only_an_operator_replaces_a_lost_volume_and_its_remains_are_kept() {
         site.report(ONE, |report| report.uses = vec![released]);
         let mut lun = site.lun().clone();
         let volume = lun.volume_entry(container.into());
-        (volume.extents, volume.labelled) = (extents[..remains].into(), 1);
+        (volume.extents, volume.labelled, volume.serial) = (extents[..remains].into(), 1, u64::MAX - 1);
         site.0.state.put_lun(lun);
 
         site.0.done(Command::SetDesired { container, desired: Desired::Running });
@@ -237,6 +237,7 @@ fn only_an_operator_replaces_a_lost_volume_and_its_remains_are_kept() {
         site.0.done(Command::Repair(RepairCommand::StartAfresh { container }));
         let new = site.ask(ONE, container).unwrap();
         assert!(new.len() == 2 && extents[..remains].iter().all(|old| !new.contains(old)), "{new:?}");
-        assert_eq!(san::orphans(&site.0.state, site.lun()).count(), remains);
+        let serial = site.lun().volume(container.into()).unwrap().serial;
+        assert_eq!(san::orphans(&site.0.state, site.lun()).filter(|it| it.serial < serial).count(), remains);
     }
 }

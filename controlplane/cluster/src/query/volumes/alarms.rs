@@ -219,7 +219,9 @@ fn last_resort(state: &State, mirror: &Mirror) -> String {
     let unproven = mirror.copies.iter().filter(|copy| *state_of(state, copy) == CopyState::Unproven);
     let usable = unproven.min_by_key(|copy| copy.was_stale);
     let dropped = mirror.dropped.iter().rfind(|copy| copy.is_complete).map(|copy| copy.node);
-    let Some(node) = usable.map(|copy| copy.node).or(dropped) else { return "it waits for them".to_owned() };
+    let Some(node) = usable.map(|copy| copy.node).or(dropped) else {
+        return "it waits for them; if they are lost for good, restore a backup under another name".to_owned();
+    };
     let (node, volume) = (state.node_name(node), option_for(state, mirror));
     format!("if the other is lost for good: `quoratectl storage promote {volume} --node {node} --accept-data-loss`")
 }

@@ -60,12 +60,18 @@ pub enum Owner<'s> {
     Disk(&'s Disk),
 }
 
-/// Returns the name of a volume whose other copy is being synced from `node`.
+/// Returns the name of a volume whose other copy is being synced from `node`, or is about to be.
 pub fn synced_from(state: &State, node: &crate::Node) -> Option<String> {
     node.up()?;
     let is_source = |mirror: &&Arc<Mirror>| {
         let mut others = mirror.copies.iter().filter(|copy| copy.node != node.id);
-        mirror.copy_on(node.id).is_some() && others.any(|copy| matches!(copy.state, crate::CopyState::Syncing(_)))
+        let catches_up = |copy: &crate::MirrorCopy| match copy.state {
+            crate::CopyState::Syncing(_) => true,
+            crate::CopyState::Failed(_) => false,
+            _ => mirror.current().all(|current| current.node != copy.node),
+        };
+        let is_up = |copy: &crate::MirrorCopy| state.node(copy.node).is_some_and(|it| it.up().is_some());
+        mirror.current().any(|copy| copy.node == node.id) && others.any(|copy| is_up(copy) && catches_up(copy))
     };
     state.mirrors().find(is_source).map(|mirror| state.volume_name(mirror.volume))
 }

@@ -78,7 +78,7 @@ impl San {
         }
         let ((volumes, lun), mut changed) = (self.labelled_volumes()?, Vec::new());
         for (volume, definition) in definitions {
-            let own = volumes.iter().find(|it| it.is_own && it.volume == volume);
+            let own = volumes.iter().filter(|it| it.is_own && it.volume == volume).max_by_key(|it| it.serial);
             let present = own.map(|it| labels::read_definition(&lun, it.extents[0], it.serial)).transpose()?;
             if present.unwrap_or_default() != definition {
                 changed.push((volume, definition));
