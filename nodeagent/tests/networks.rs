@@ -159,7 +159,7 @@ fn test_frame_finds_every_kind_of_firewall_and_stays_on_the_node() {
             };
             assert!(run(
                 "nft 'add table netdev seen; add chain netdev seen c { type filter hook ingress device switch priority 0; \
-                ether saddr 02:51:74:65:73:00/40 counter; }'"
+                ether saddr 02:51:74:65:00:00/32 counter; }'"
             ));
             expect([true, true], "nothing");
             let rules = [
@@ -173,6 +173,14 @@ fn test_frame_finds_every_kind_of_firewall_and_stays_on_the_node() {
             }
             assert!(run("nft delete table inet own"));
             assert!(run("nft list table netdev seen | grep -q 'packets 0 '"), "a frame has left the node");
+
+            // With the same addresses, two agents on one bridge would take each other's frames.
+            let (mut others, began) = (network::TestFrames::new(Path::new("/run/two")), Instant::now());
+            while network::faults(&networks, &mut others).values().any(|it| it.test_frame != Some(true)) {
+                assert!(began.elapsed() < Duration::from_secs(20), "the frames of the second agent do not arrive");
+            }
+            assert!(run("test $(bridge fdb show br br0 | grep -o '^02:51:74:65[^ ]*' | sort -u | wc -l) = 4"));
+            drop(others);
 
             assert!(ip("link set uplink mtu 9000"));
             expect([true, true], "a new MTU");

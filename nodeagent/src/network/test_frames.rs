@@ -23,9 +23,8 @@ use super::short_hash;
 pub(super) const ALIAS: &str = "quorate test frames";
 /// The port of the discard service.
 const PORT: u16 = 9;
-/// The MAC addresses of the far ends.
-const SENDER: [u8; 6] = [0x02, 0x51, 0x74, 0x65, 0x73, 0x01];
-const RECEIVER: [u8; 6] = [0x02, 0x51, 0x74, 0x65, 0x73, 0x02];
+/// The beginning of the MAC addresses of the far ends.
+const PREFIX: [u8; 4] = [0x02, 0x51, 0x74, 0x65];
 /// An interface with an MTU this low has no IPv6, so the far ends send nothing by themselves.
 const FAR_MTU: u32 = 576;
 /// The EtherType for local experiments.
@@ -45,9 +44,10 @@ pub struct TestFrames {
 
 /// The two ports of one bridge.
 struct Ports {
-    /// Names of the near ends, and indexes of the far ones: of the sender, then of the receiver.
+    /// Names of the near ends, and indexes and MAC addresses of the far ones: of the sender, then of the receiver.
     names: [String; 2],
     indexes: [u32; 2],
+    hardware: [[u8; 6]; 2],
     /// It is in the network namespace of the far ends, and keeps that alive.
     socket: OwnedFd,
     /// Speaks about the far ends.
@@ -116,8 +116,11 @@ impl Ports {
     fn plug(node: &mut Netlink, name: &str, run_dir: &Path) -> io::Result<Ports> {
         let (bridge, (netns, far, socket)) = (node.bridge(name)?, new_namespace()?);
         let names = [0, 1].map(|place| format!("f{}", short_hash(&format!("{name} {place} {}", run_dir.display()))));
-        let mut ports = Ports { names, indexes: [0; 2], socket, far, has_sent: false };
-        for (place, hardware) in [SENDER, RECEIVER].into_iter().enumerate() {
+        // The agents of a practice cluster share a bridge, which sends a frame to the port that last had its address.
+        let ([a, b, c, d], [e, f, ..]) = (PREFIX, super::hash(names[0].as_bytes()).to_le_bytes());
+        let hardware = [f & !1, f | 1].map(|last| [a, b, c, d, e, last]);
+        let mut ports = Ports { names, indexes: [0; 2], hardware, socket, far, has_sent: false };
+        for (place, hardware) in hardware.into_iter().enumerate() {
             let near = &ports.names[place];
             // The kernel may not have removed the port of the last agent yet.
             node.remove(near)?;
@@ -129,9 +132,7 @@ impl Ports {
             super::plug_into(node, port, bridge)?;
             ports.indexes[place] = far;
         }
-        let [a, b, c, d, ..] = RECEIVER;
-        let to_receiver =
-            [(0x20, 0, 0, 0), (0x15, 0, 1, u32::from_be_bytes([a, b, c, d])), (6, 0, 0, FAR_MTU), (6, 0, 0, 0)];
+        let to_receiver = [(0x20, 0, 0, 0), (0x15, 0, 1, u32::from_be_bytes(PREFIX)), (6, 0, 0, FAR_MTU), (6, 0, 0, 0)];
         link_layer::attach_filter(&ports.socket, &to_receiver)?;
         rustix::net::bind(&ports.socket, &interface(ports.indexes[1], ALL_PROTOCOLS))?;
         Ok(ports)
@@ -144,12 +145,13 @@ impl Ports {
             rustix::net::sendto(&self.socket, frame, SendFlags::empty(), &interface(self.indexes[place], 0))
         };
         // The bridge learns where the receiver is from this frame, and drops it. Otherwise it would flood the next ones.
-        send(1, &[&RECEIVER[..], &RECEIVER, &EXPERIMENTAL.to_be_bytes(), &[0; 46]].concat())?;
+        let [sender, receiver] = self.hardware;
+        send(1, &[&receiver[..], &receiver, &EXPERIMENTAL.to_be_bytes(), &[0; 46]].concat())?;
         let mut awaited = BTreeSet::new();
         for network in networks {
             let (addresses, mark) = (network.subnet.usable(), format!(" {ALIAS} {}", network.name));
             let packet = link_layer::udp_packet((addresses.first.0, PORT), (addresses.last.0, PORT), mark.as_bytes());
-            send(0, &[&RECEIVER[..], &SENDER, &packet].concat())?;
+            send(0, &[&receiver[..], &sender, &packet].concat())?;
             awaited.insert((mark, &network.name));
         }
         let (until, mut frame) = (Instant::now() + within, [0; FAR_MTU as usize]);
