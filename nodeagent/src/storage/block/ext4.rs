@@ -40,6 +40,11 @@ const RECOVER: u32 = 0x4;
 const MMP: u32 = 0x100;
 /// Flag in `s_state`: the kernel found errors while it was mounted.
 const FAULTY: u8 = 0x2;
+/// Offset of `s_jnl_blocks`, a copy of the root of the journal's extent tree.
+const JOURNAL_EXTENTS_AT: u64 = 0x10C;
+const EXTENTS_MAGIC: u16 = 0xF30A;
+const EXTENTS_DEPTH_MAX: usize = 5;
+const JOURNAL_MAGIC: u32 = 0xC03B_3998;
 /// `EXT4_IOC_RESIZE_FS`, with the new number of blocks.
 const RESIZE: Opcode = 0x4008_6610;
 /// `FITRIM`, with the start and length of a range, and the least length of an extent.
@@ -78,6 +83,35 @@ impl Superblock {
             Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) => Ok(None),
             read => read.map(Some),
         }
+    }
+
+    /// As [`Superblock::find`], and also looks for an error in the journal. A replay that was cut off may have put an
+    /// older superblock over the one that had the flag.
+    pub fn find_with_journal(source: &File) -> io::Result<Option<Superblock>> {
+        let Some(found) = Superblock::find(source)? else { return Ok(None) };
+        let faulty = found.faulty || !found.closed && found.has_error_in_journal(source)?;
+        Ok(Some(Superblock { faulty, ..found }))
+    }
+
+    /// Follows the first entry of each node of the extent tree to the journal's own superblock, and reads `s_errno`.
+    fn has_error_in_journal(&self, source: &File) -> io::Result<bool> {
+        let (mut at, mut node) = (SUPERBLOCK_AT + JOURNAL_EXTENTS_AT, [0; 36]);
+        for _ in 0..=EXTENTS_DEPTH_MAX + 1 {
+            source.read_exact_at(&mut node, at)?;
+            let number = |at: usize, length: usize| {
+                node[at..at + length].iter().rfold(0, |sum, byte| sum << 8 | u64::from(*byte))
+            };
+            let block = match (number(0, 2) == u64::from(EXTENTS_MAGIC), number(6, 2)) {
+                (false, _) => break,
+                (true, 0) => number(18, 2) << 32 | number(20, 4),
+                (true, _) => number(20, 2) << 32 | number(16, 4),
+            };
+            if block >= self.blocks {
+                break;
+            }
+            at = block.saturating_mul(self.block_bytes);
+        }
+        Ok(node.starts_with(&JOURNAL_MAGIC.to_be_bytes()) && node[0x20..] != [0; 4])
     }
 
     /// Returns `None` unless `block` is the beginning of an ext4 file system.
@@ -313,6 +347,22 @@ mod tests {
             file.as_file().read_exact_at(&mut journal_bytes, SUPERBLOCK_AT + 0x14C).unwrap();
             let transaction_blocks = u64::from(u16::from_le_bytes(reserved_blocks)) + 8;
             assert!(transaction_blocks <= u64::from(u32::from_le_bytes(journal_bytes)) / BLOCK_BYTES / 4, "{mib} MiB");
+        }
+    }
+
+    #[test]
+    fn error_is_found_in_the_journal_if_the_superblock_has_lost_it() {
+        // The larger journal has an extent tree of two levels.
+        for bytes in [64 << 20, 256 << 30] {
+            let file = tempfile::NamedTempFile::new().expect("temporary file");
+            file.as_file().set_len(bytes).expect("a sparse file");
+            format(file.path(), &Format { grows_from: Some(bytes), is_zeroed: true, ..Format::default() }).unwrap();
+            let is_faulty_after = |request: &str| {
+                run("debugfs", &["-w", "-R", request].map(String::from), file.path(), 0).unwrap();
+                Superblock::find_with_journal(file.as_file()).unwrap().unwrap().faulty
+            };
+            assert!(!is_faulty_after("feature needs_recovery"));
+            assert!(is_faulty_after("zap_block -f <8> -o 35 -l 1 -p 251 0"), "{bytes} bytes");
         }
     }
 

@@ -37,7 +37,7 @@ const TRIAL_READS: usize = 64;
 /// that has to wait for the mount. The programs work on the device: on an image file they would write as root, whom no
 /// fence stops.
 pub fn prepare(device: &Path, access: Access, bytes: Option<u64>, progress: &Progress) -> Result<Option<u64>> {
-    let find = || Superblock::find(&fence::read(device)?);
+    let find = || Superblock::find_with_journal(&fence::read(device)?);
     if access == Access::Repair {
         check(device, find()?, "-y", progress)?;
         progress.repaired();
