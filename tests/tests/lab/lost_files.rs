@@ -38,9 +38,9 @@ fn container_without_its_volume_waits_and_has_three_ways_back() {
             lab.line(&format!("backup create {name}"));
             let part: PathBuf = volume(lab, name, name).join(part).components().collect();
             let aside = lose(lab, name, &part);
+            refused(lab, &format!("container clone {name} empty"), "volume is missing");
             refused(lab, &format!("backup create {name}"), "volume is missing");
             refused(lab, &format!("snapshot create {name} empty"), "volume is missing");
-            refused(lab, &format!("container clone {name} empty"), "volume is missing");
             refused(lab, &format!("container start {name} --wait"), "volume is missing");
             assert!(await_alarm(lab, &format!("volume-missing/{name}"), true).contains("--afresh"));
             assert!(!part.exists(), "nothing is in the way of its return");

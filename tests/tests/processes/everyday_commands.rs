@@ -79,7 +79,8 @@ fn a_template_comes_from_a_catalogue_an_address_or_the_operators_machine() {
     assert_eq!(fixture.spec("web")["template"], "debian-13");
     fixture.says("container set web --unset sshKeys", 0, &["earlier SSH keys work until"]);
     fixture.says("container set web --ssh-key key.pub --privileges program -- /bin/true", 5, &["only for a system"]);
-    fixture.says("container create db --ssh-key key.pub --privileges program -- /bin/true", 5, &["only for a system"]);
+    let program = "container create db --template plain --ssh-key key.pub --privileges program -- /bin/true";
+    fixture.says(program, 5, &["only for a system"]);
 
     fixture.says(&format!("template import by-url --from {url}/{path}"), 0, &["was already on"]);
     fixture.says("template import by-file --from root.tar.gz", 0, &["was already on"]);

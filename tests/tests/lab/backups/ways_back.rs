@@ -339,8 +339,6 @@ fn rehearsal_leaves_the_storage_and_the_templates_of_the_real_cluster_alone() {
         for line in ["container delete web --wait", "template remove shell", "container undelete web"] {
             lab.line(line);
         }
-        // Its only backups are those that it was restored from.
-        lab.line("backup restore web --plan");
         lab.line("container start web --wait");
         for line in ["container delete web --wait", "storage discard shared --all", "template remove shell"] {
             lab.line(line);
@@ -382,5 +380,19 @@ fn path_is_not_restored_beside_a_disk_that_another_member_holds() {
         said(lab, "backup restore first --path /srv/file --replace --into second --to /etc/file");
         assert_eq!(script(lab, "second", "cat /srv/file /etc/file"), "today\nsaved\n");
         refused(lab, "backup restore first --as second --plan", "already");
+    });
+}
+
+#[test]
+#[ignore = "tests/group lab-long"]
+fn undeleted_container_keeps_the_backups_that_it_was_restored_from() {
+    with_vault("backups::ways_back::undeleted_container_keeps_the_backups_that_it_was_restored_from", 64, |lab| {
+        run(lab, "web", "");
+        for line in ["backup create web", "container delete web --wait", "backup restore web"] {
+            lab.line(line);
+        }
+        for line in ["container delete web --wait", "container undelete web", "backup restore web --plan"] {
+            lab.line(line);
+        }
     });
 }
