@@ -97,6 +97,9 @@ fn a_full_container_raises_an_alarm_and_still_fails_over() {
             lab.line(&format!("container start {name} --wait"));
         }
         await_alarm(lab, "volume-full", false);
+        // A node that is down would make the status critical.
+        lab.dev("power-on", &["node-1"]);
+        await_alarm(lab, "node-down", false);
 
         script(lab, "program", "tail /dev/zero || true");
         await_alarm(lab, "out-of-memory", true);
