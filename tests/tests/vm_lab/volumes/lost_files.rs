@@ -99,6 +99,8 @@ fn lost_labels_and_full_pool_of_a_thin_lun_cost_no_file_unnoticed() {
     with_lab(&Options { storages: Storages::San, ..Options::relaxed() }, |lab| {
         let array = |script: &str| drop(lab.server.run(&format!("export DM_DISABLE_UDEV=1; {script}")));
         missing_volume_has_ways_back(lab, || {
+            // An adoption reads the labels anew only after the node has released the volume.
+            hold(10);
             // Both tables of labels, without their headers.
             array(
                 "for mib in 256 512; do dd if=/dev/zero of=/dev/mapper/lun0 bs=4K seek=$((mib * 256 + 1)) count=24 oflag=direct; done",
