@@ -140,7 +140,7 @@ impl Step<'_> {
         let free = (1..=san::extents(self.state, lun)).filter(|extent| !taken.contains(extent));
         let added: Vec<u32> = free.take(lacking).collect();
         if added.len() == lacking {
-            // Of two volumes with one id, an adoption takes the higher serial. That must not be one that was given up.
+            // The new volume must outrank one that was given up, because an adoption takes the higher serial.
             let given_up = san::orphan(self.state, lun, held.volume).filter(|_| self.state.has_level(V0_7));
             let least_serial = given_up.map_or(0, |it| it.serial.saturating_add(1));
             let volume = lun.volume_entry(held.volume);
