@@ -126,11 +126,11 @@ pub fn of_status(active: &ActiveMember, state: &State) -> Vec<Alarm> {
     });
     alarms.extend(named(AlarmKind::MOVE_STUCK, stuck));
     let overdue = status.overdue_stops.iter().filter_map(|id| state.container(*id)).filter_map(|container| {
-        let (name, node) = (&container.spec.name, &state.node(container.assignment()?.node)?.name);
+        let (name, node) = (&container.spec.name, state.node(container.assignment()?.node)?);
         Some((
             name.to_string(),
-            AlarmText::new(format!("{node} has not stopped {name} in time"))
-                .then(format!("if it hangs there, reboot {node}")),
+            AlarmText::new(format!("{} has not stopped {name} in time", node.name))
+                .then(cluster::query::volumes::stalls::remedy_for_hang(state, node)),
         ))
     });
     alarms.extend(named(AlarmKind::STOP_OVERDUE, overdue));
@@ -220,7 +220,7 @@ fn of_migrations(state: &State) -> Vec<Alarm> {
 pub fn waiting_for_you(state: &State) -> impl Iterator<Item = Alarm> {
     let fencing = |node: &Node| {
         let text = AlarmText::new(format!("{} is silent and cannot be fenced without you", node.name))
-            .because(view::awaits_operator(node)?);
+            .because(view::awaits_operator(state, node)?);
         Some(AlarmKind::AWAITS_OPERATOR.about(&node.name, text))
     };
     let kept = |node: &Node| {

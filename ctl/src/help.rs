@@ -50,7 +50,7 @@ const COMMANDS: &[(&str, &[(&str, &str)])] = &[
         "node",
         &[
             ("Daily work", "list show drain return reboot maintain cordon uncordon"),
-            ("Setup", "join bridge set-role leave remove"),
+            ("Setup", "join bridge set-role confirm-never-paused leave remove"),
             ("Outages", "confirm-down"),
         ],
     ),

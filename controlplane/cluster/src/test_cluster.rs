@@ -137,6 +137,7 @@ impl TestCluster {
     pub fn node(&mut self, role: Role, memory_gib: u64) -> NodeId {
         let id = NodeId(self.state.persistent().next_node);
         let joined = self.done(Command::JoinNode {
+            is_never_paused: false,
             name: name(&format!("node-{}", id.0)),
             role,
             labels: BTreeMap::new(),

@@ -253,7 +253,7 @@ fn join_request(asked: wire::AgentJoin) -> Result<v1::JoinRequest, Problem> {
         None => String::new(),
     };
     let wire::AgentJoin { name, labels, failure_domain, .. } = asked;
-    Ok(v1::JoinRequest { request_id, name, role: role.into(), labels, failure_domain })
+    Ok(v1::JoinRequest { request_id, name, role: role.into(), labels, failure_domain, never_paused: false })
 }
 
 /// The heartbeats of one agent and their acknowledgements.
@@ -361,6 +361,10 @@ impl Session {
                 let level = self.level();
                 let reports = reports.into_iter().map(|report| proto::level::plain(report, level)).collect();
                 ToLeader::Report { incarnation, reports }
+            }
+            ToLeader::Lun { incarnation, mut report } if self.level() < cluster::level::V0_7 => {
+                Arc::make_mut(&mut report).view.is_lio = false;
+                ToLeader::Lun { incarnation, report }
             }
             said => said,
         };

@@ -17,6 +17,10 @@ impl FolderService for Folders {
         self.0.mutate(call, methods::folder::REGISTER, change).await
     }
 
+    async fn update(&self, call: Request<v1::UpdateFolderRequest>) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, methods::folder::UPDATE, change).await
+    }
+
     async fn remove(&self, call: Request<v1::RemoveFolderRequest>) -> Result<Response<v1::Change>, Status> {
         self.0.mutate(call, methods::folder::REMOVE, change).await
     }

@@ -38,9 +38,13 @@ pub(super) async fn before(active: &ActiveMember, request: &v1::RegisterStorageR
     let view = active.handle.view();
     let Some(state) = &view.state else { return Ok(()) };
     let Ok(command) = request.clone().command(state) else { return Ok(()) };
-    let Command::RegisterStorage { name, kind: StorageKind::San { device, .. } } = command.clone() else {
+    let (Command::RegisterStorage { name, kind: StorageKind::San { device, .. } }
+    | Command::ConfigureStorage { name, kind: Some(StorageKind::San { device, .. }), .. }) = command.clone()
+    else {
         return Ok(());
     };
+    let aborts_writes =
+        matches!(&command, Command::ConfigureStorage { settings, .. } if settings.aborts_writes == Some(true));
     // Do not ask the nodes about a request that is refused anyway, or is a repetition.
     let is_refused =
         manifests::tried(&mut state.clone(), request.clone()).is_err() || active.handle.readable(command).is_err();
@@ -52,13 +56,15 @@ pub(super) async fn before(active: &ActiveMember, request: &v1::RegisterStorageR
         return Err(refused(format!("{device} is the shared disk {}", disk.name)));
     }
     let task = TryLun { device: device.to_string(), may_overwrite: request.format, ..TryLun::default() };
-    Trial { active, task }.run(state).await
+    Trial { active, task, aborts_writes }.run(state).await
 }
 
 struct Trial<'a> {
     active: &'a ActiveMember,
     /// The fields that all steps share.
     task: TryLun,
+    /// The request says that the array aborts the writes of a preempted key.
+    aborts_writes: bool,
 }
 
 impl Trial<'_> {
@@ -71,6 +77,9 @@ impl Trial<'_> {
         let mut findings = try_join_all(inspections).await?;
         findings.retain(|(_, found)| !found.is_missing);
         judge(state, &self.task.device, &findings)?;
+        if self.aborts_writes && findings.iter().any(|(_, found)| found.is_lio) {
+            return Err(Problem::invalid("storage.settings.array_aborts_writes", Lun::LIO_KEEPS_WRITES));
+        }
 
         let mut complete = findings.iter().filter(|(_, found)| found.has_all_paths);
         let (Some((one, found)), Some((other, _))) = (complete.next(), complete.next()) else {

@@ -184,7 +184,17 @@ fn plan(active: &ActiveMember, state: &State, asked: &v1::PlanManifestRequest) -
         let change = named("folders", place, &folder.name);
         let there = Name::new(&folder.name).is_ok_and(|name| state.externals().folder(&name).is_some());
         let request = v1::RegisterFolderRequest { folder: Some(folder), ..v1::RegisterFolderRequest::default() };
-        changes.push(if asked.delete { gone(change, there) } else { registered(&mut scratch, change, request) });
+        let command = request.clone().command(&scratch);
+        let configures = matches!(command, Ok(Command::Externals(::cluster::ExternalsCommand::ConfigureFolder { .. })));
+        let name = Name::new(&change.name).ok();
+        let defined = |state: &State| {
+            Some(proto::convert::catalogue_and_folders::folder_spec(state.externals().folder(name.as_ref()?)?))
+        };
+        changes.push(match asked.delete {
+            true => gone(change, there),
+            false if configures => redefined(&mut scratch, change, ("quorate.v1.Folder", defined), Some(request)),
+            false => registered(&mut scratch, change, request),
+        });
     }
     for (place, spec) in services.into_iter().enumerate() {
         let change = named("services", place, &spec.name);

@@ -72,6 +72,13 @@ impl NodeService for Nodes {
         self.0.mutate(call, methods::node::SET_ROLE, change).await
     }
 
+    async fn confirm_never_paused(
+        &self,
+        call: Request<v1::ConfirmNeverPausedRequest>,
+    ) -> Result<Response<v1::Change>, Status> {
+        self.0.mutate(call, methods::node::CONFIRM_NEVER_PAUSED, change).await
+    }
+
     async fn cordon(&self, call: Request<v1::CordonRequest>) -> Result<Response<v1::Change>, Status> {
         self.0.mutate(call, methods::node::CORDON, change).await
     }

@@ -21,8 +21,8 @@ use crate::member::ActiveMember;
 use crate::rpc::error;
 use crate::rpc::gateway::Failure;
 
-/// Time limit for the takeover of a LUN. It covers the 60 s for a key whose removal the array has not confirmed.
-const LABELS_READ_WITHIN: Duration = Duration::from_secs(90);
+/// Time limit for the takeover of a LUN. It covers the wait of 60 s after the old keys are preempted, even if that begins twice.
+const LABELS_READ_WITHIN: Duration = Duration::from_secs(150);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 pub async fn find(active: Arc<ActiveMember>, asked: v1::FindOrphansRequest) -> Result<v1::FindOrphansReply, Failure> {

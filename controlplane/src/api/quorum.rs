@@ -43,7 +43,7 @@ fn nodes(state: &State) -> Vec<v1::NodeLoss> {
     }
     let mut losses = capacity(state).losses;
     let weak = |loss: &v1::NodeLoss| {
-        state.nodes().any(|node| node.name.as_str() == loss.name && !node.class().lease_proves_end())
+        state.nodes().any(|node| node.name.as_str() == loss.name && !state.fencing_class(node).lease_proves_end())
     };
     for loss in losses.iter_mut().filter(|loss| loss.containers > loss.bound && weak(loss)) {
         loss.covered = false;
@@ -123,17 +123,17 @@ fn advice(state: &State, up: &BTreeSet<MemberId>) -> Vec<(&'static str, String)>
     }
     advice.extend(waiting_for_you(state).map(|alarm| (alarm.kind.name, alarm.text.to_string())));
     let weak: Vec<&Arc<Node>> =
-        state.nodes().filter(|node| node.up().is_some() && !node.class().lease_proves_end()).collect();
+        state.nodes().filter(|node| node.up().is_some() && !state.fencing_class(node).lease_proves_end()).collect();
     if let Some(first) = weak.first() {
         let names: Vec<&str> = weak.iter().take(NAMED).map(|node| node.name.as_str()).collect();
         let more = if weak.len() > NAMED { format!(" and {} more", weak.len() - NAMED) } else { String::new() };
-        let why = first.facts.as_ref().map_or("", |facts| &facts.class_reason);
+        let why = state.class_reason(first);
         advice.push((
             "fencing-class",
             format!(
                 "if {}{more} fails, an operator has to confirm that it is off: class {} ({why})",
                 names.join(", "),
-                first.class(),
+                state.fencing_class(first),
             ),
         ));
     }

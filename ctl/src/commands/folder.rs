@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Subcommand;
+use clap::builder::BoolishValueParser;
 use proto::v1;
 
 use crate::output::{dash, table};
@@ -30,6 +31,19 @@ pub enum Folder {
         /// Let no container write there
         #[arg(long)]
         read_only: bool,
+        /// Let containers that write there fail over without a proof that their old node is off; its late writes can then
+        /// damage the files [default: off]
+        #[arg(long, value_name = "on|off", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+        accept_late_writes: Option<bool>,
+    },
+    /// Changes the settings of a folder
+    Set {
+        /// Name of the folder
+        name: String,
+        /// Let containers that write there fail over without a proof that their old node is off; its late writes can then
+        /// damage the files
+        #[arg(long, required = true, action = clap::ArgAction::Set, value_name = "on|off", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+        accept_late_writes: bool,
     },
     /// Lists the folders, with the nodes that lack them
     #[command(alias = "ls")]
@@ -49,7 +63,7 @@ pub enum Folder {
 pub async fn run(session: &Session, command: Folder) -> Result<()> {
     let request_id = String::new();
     match command {
-        Folder::Add { name, path, mount_point, read_only } => {
+        Folder::Add { name, path, mount_point, read_only, accept_late_writes } => {
             let doing = format!("register folder {name}");
             let done = format!("folder {name} is registered; `quoratectl folder list` shows which nodes have it");
             let folder = v1::Folder {
@@ -57,12 +71,20 @@ pub async fn run(session: &Session, command: Folder) -> Result<()> {
                 path,
                 mount_point: mount_point.unwrap_or_default(),
                 read_only,
+                accept_late_writes: accept_late_writes.unwrap_or(false),
                 ..Default::default()
             };
             session.change(v1::RegisterFolderRequest { request_id, folder: Some(folder) }, &doing, &done).await?;
             // The folder is registered, whatever becomes of the wait.
             let _ = tokio::time::timeout(CHECKED_WITHIN, await_checks(session, &name)).await;
             Ok(())
+        }
+        Folder::Set { name, accept_late_writes } => {
+            let (doing, done) = (format!("change folder {name}"), format!("folder {name} has the new settings"));
+            let accept_late_writes = Some(accept_late_writes);
+            session
+                .change(v1::UpdateFolderRequest { request_id, folder: name, accept_late_writes }, &doing, &done)
+                .await
         }
         Folder::List { stale } => {
             let reply = session
@@ -102,7 +124,12 @@ fn listed(folders: &[v1::Folder]) -> String {
         vec![
             folder.name.clone(),
             folder.path.clone(),
-            if folder.read_only { "read-only" } else { "writable" }.to_owned(),
+            match (folder.read_only, folder.accept_late_writes) {
+                (true, _) => "read-only",
+                (false, false) => "writable",
+                (false, true) => "writable, late writes accepted",
+            }
+            .to_owned(),
             folder.containers.to_string(),
             format!("{} of {}", folder.findings.len() - lacking.len(), folder.findings.len()),
             dash(&lacking.join("\n")),

@@ -20,6 +20,7 @@ use tonic::transport::Endpoint;
 use crate::access::{Access, SOCKET};
 use crate::client::{Client, Failure};
 use crate::commands::joining::Joining;
+use crate::commands::pauses::NeverPaused;
 use crate::commands::validate::{self, Local};
 use crate::errors::CliError;
 use crate::session::Session;
@@ -75,6 +76,8 @@ pub struct Machine {
     /// Name shared by machines that fail together, for example a rack or a site [default: a domain of its own]
     #[arg(long, default_value = "", hide_default_value = true)]
     failure_domain: String,
+    #[command(flatten)]
+    pauses: NeverPaused,
     /// Generate a new secret for the node, because somebody else may have seen the old one; needs a token made with
     /// `--for`
     #[arg(long)]
@@ -108,7 +111,7 @@ struct Outcome {
     already: bool,
 }
 
-pub async fn run(session: &Session, asked: Join) -> Result<()> {
+pub async fn run(session: &Session, mut asked: Join) -> Result<()> {
     let text = match (&asked.token, &asked.token_file) {
         (_, Some(path)) => match crate::text::read(path) {
             // It is deleted after the machine has joined, and a second run must succeed.
@@ -128,6 +131,9 @@ pub async fn run(session: &Session, asked: Join) -> Result<()> {
     let token = Token::of_kind(TokenKind::Join, &text).map_err(|error| CliError::usage(error.to_string()))?;
     if !asked.force && !asked.machine.is_node() {
         check(&asked.machine, asked.only != Some(Only::Member)).await?;
+    }
+    if asked.only != Some(Only::Member) {
+        asked.machine.ask_about_pauses()?;
     }
     let outcome = asked.machine.join(session, &token, &asked).await?;
     if let Some(path) = &asked.token_file {
@@ -176,6 +182,11 @@ impl Machine {
         self.identity.exists()
     }
 
+    /// A machine that is a node already has answered before.
+    pub fn ask_about_pauses(&mut self) -> Result<()> {
+        if self.is_node() { Ok(()) } else { self.pauses.ask(&self.name()) }
+    }
+
     pub fn host(&self) -> String {
         self.address.clone().unwrap_or_default()
     }
@@ -186,6 +197,7 @@ impl Machine {
             name: name.to_owned(),
             role: self.role.message() as i32,
             failure_domain: self.failure_domain.clone(),
+            never_paused: self.pauses.never_paused == Some(true),
             ..v1::JoinRequest::default()
         }
     }
@@ -235,6 +247,7 @@ impl Machine {
             role: self.role.message() as i32,
             failure_domain: self.failure_domain.clone(),
             secret: hash(&secrets.node)?.into(),
+            is_never_paused: self.pauses.never_paused,
             ..wire::join::Node::default()
         };
         let join = wire::Join {

@@ -17,6 +17,7 @@ pub mod reconnect;
 pub mod member;
 pub mod network;
 pub mod node;
+mod pauses;
 mod plan;
 mod runs;
 mod joining;

@@ -65,7 +65,7 @@ pub enum Storage {
         /// Name of the storage
         name: String,
     },
-    /// Changes the settings of a mirror or a Ceph pool
+    /// Changes the settings of a storage
     ///
     /// For `--encrypt on` and --network the nodes try the new link first; if it fails, nothing changes. With --encrypt the
     /// volumes switch one at a time, each on one copy for some seconds. `--encrypt off` needs the TCP ports open.
@@ -91,6 +91,14 @@ pub enum Storage {
         /// Send the traffic of an encrypted mirror through the first of these subnets that both nodes have, or `none`
         #[arg(long, value_name = "SUBNET,…", value_parser = encryption::networks, group = "settings")]
         network: Option<v1::MirrorNetworks>,
+        /// Let containers on a SAN fail over without the wait of 60 s, because its array is known to end all writes of a
+        /// node before it confirms PREEMPT AND ABORT; otherwise synced data can be overwritten [default: off]
+        #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true, group = "settings")]
+        array_aborts_writes: Option<bool>,
+        /// Let containers on a shared file system fail over without a proof that their old node is off, although its late
+        /// writes can damage their files [default: off]
+        #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true, group = "settings")]
+        accept_late_writes: Option<bool>,
         #[command(flatten)]
         wait: Wait,
     },
@@ -162,6 +170,12 @@ pub struct StorageOptions {
     /// With --mirror: encrypt the traffic between the nodes, with WireGuard on UDP port 7443
     #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true, conflicts_with_all = ["directory", "local", "images", "rbd"])]
     encrypt: Option<bool>,
+    /// With --device: the array is known to abort the writes of a lost node; see `storage set` [default: off]
+    #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true, conflicts_with_all = ["directory", "local", "images", "mirror", "rbd"])]
+    array_aborts_writes: Option<bool>,
+    /// With --directory or --loop: fail over although late writes can damage files; see `storage set` [default: off]
+    #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true, conflicts_with_all = ["local", "mirror", "rbd", "device"])]
+    accept_late_writes: Option<bool>,
     /// With --rbd: the user of Ceph whose key every node has [default: quorate]
     #[arg(long, value_name = "NAME", conflicts_with_all = ["directory", "local", "images", "mirror"])]
     ceph_user: Option<String>,
@@ -173,7 +187,7 @@ pub struct StorageOptions {
 #[derive(Args)]
 #[group(required = true, multiple = false)]
 struct Folder {
-    /// Directory that every node has at this absolute path; programs keep plain files there. On NFS use --loop
+    /// Directory that every node has at this absolute path; containers keep plain files there, except on NFS
     #[arg(long, value_name = "PATH")]
     directory: Option<String>,
     /// Directory on the disks of each node, at this absolute path; containers there never fail over to another node
@@ -217,7 +231,9 @@ impl StorageOptions {
         let local = local.map(|path| Kind::Local(v1::LocalStorage { path }));
         let san = device.map(|device| Kind::San(v1::SanStorage { device, size_bytes, path: String::new() }));
         let kind = directory.or(local).or(images).or(mirror).or(rbd).or(san);
-        let settings = self.encrypt.map(|it| v1::StorageSettings { encrypt: Some(it), ..Default::default() });
+        let StorageOptions { encrypt, array_aborts_writes, accept_late_writes, .. } = self;
+        let settings = v1::StorageSettings { encrypt, array_aborts_writes, accept_late_writes, ..Default::default() };
+        let settings = Some(settings).filter(|it| *it != v1::StorageSettings::default());
         v1::Storage { name: name.to_owned(), kind, settings, ..v1::Storage::default() }
     }
 }
@@ -239,7 +255,18 @@ pub async fn run(session: &Session, command: Storage) -> Result<()> {
             Ok(())
         }
         Storage::Add { name, place, format } => add(session, &name, place, format).await,
-        Storage::Set { name, sync_rate, verify_every, replace_after, overcommit, encrypt, network, wait } => {
+        Storage::Set {
+            name,
+            sync_rate,
+            verify_every,
+            replace_after,
+            overcommit,
+            encrypt,
+            network,
+            array_aborts_writes,
+            accept_late_writes,
+            wait,
+        } => {
             let settings = v1::StorageSettings {
                 sync_rate_bytes: sync_rate,
                 verify_every_ms: verify_every,
@@ -247,6 +274,8 @@ pub async fn run(session: &Session, command: Storage) -> Result<()> {
                 allow_overcommit: overcommit,
                 encrypt,
                 networks: network,
+                array_aborts_writes,
+                accept_late_writes,
             };
             let wanted = Encryption::of(&settings);
             let request =
@@ -511,6 +540,7 @@ fn shown(storage: &v1::Storage) -> String {
         ("settings", settings),
         ("network", network),
         ("overcommit", if given.allow_overcommit == Some(false) { "refused".to_owned() } else { String::new() }),
+        ("late writes", if given.accept_late_writes() { "accepted by an admin".to_owned() } else { String::new() }),
         ("containers", storage.containers.to_string()),
         ("failover", failover),
         ("safety", storage.checks.iter().map(advice).collect::<Vec<_>>().join("\n")),

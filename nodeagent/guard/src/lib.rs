@@ -11,6 +11,7 @@ mod config;
 pub mod console;
 pub mod containment;
 pub mod fuse;
+pub mod hypervisor;
 mod init;
 pub mod network;
 pub mod nfs;

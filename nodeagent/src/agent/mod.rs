@@ -463,8 +463,9 @@ impl AgentLoop {
             Effect::Journal { sequence, record } => self.journal.append(sequence, record),
             Effect::Deadline { incarnation, at } => {
                 self.guarding.deadline(incarnation, at);
-                if at.is_none() {
-                    self.look_soon();
+                match at {
+                    Some(end) => self.containers.storages().note_lease(end),
+                    None => self.look_soon(),
                 }
             }
             Effect::GuardTerms { lease, kill } => {

@@ -52,7 +52,7 @@ impl Containers {
                 // device has several names.
                 let uuid = self.cluster.0 ^ u128::from(disk.id.0);
                 let key = |number: u64| ((uuid as u64 & u64::from(u32::MAX >> 1)) << 32) + number;
-                let keys = key(order.confirmed.max(1))..key(order.number);
+                let keys = key(order.confirmed)..key(order.number);
                 block::Source::Device { path: PathBuf::from(&**path), keys, uuid }
             }
         };

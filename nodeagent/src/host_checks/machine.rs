@@ -69,13 +69,7 @@ fn machine(own: &Path) -> Machine {
         cgroups: cgroups(&mountinfo::own()),
         os: os(&fs::read_to_string("/etc/os-release").unwrap_or_else(|_| text("/usr/lib/os-release"))).into(),
         clock_source: text("/sys/devices/system/clocksource/clocksource0/current_clocksource").into(),
-        hypervisor: hypervisor(
-            &text("/sys/hypervisor/type"),
-            &text("/sys/class/dmi/id/sys_vendor"),
-            &text("/sys/class/dmi/id/product_name"),
-            &text("/proc/cpuinfo"),
-        )
-        .into(),
+        hypervisor: guard::hypervisor::name().into(),
         ..Machine::default()
     }
 }
@@ -114,36 +108,6 @@ fn cgroups(mounts: &[Mount]) -> CgroupMode {
     }
 }
 
-/// Names the hypervisor. The firmware names most of them; an x86 processor only tells that there is one,
-/// and one of ARM tells nothing.
-fn hypervisor(kind: &str, vendor: &str, product: &str, processors: &str) -> String {
-    const VENDORS: [(&str, &str); 9] = [
-        ("QEMU", "KVM"),
-        ("Red Hat", "KVM"),
-        ("VMware", "VMware"),
-        ("innotek", "VirtualBox"),
-        ("Xen", "Xen"),
-        ("Amazon EC2", "Amazon EC2"),
-        ("Google", "Google Compute Engine"),
-        ("Parallels", "Parallels"),
-        ("DigitalOcean", "DigitalOcean"),
-    ];
-    let flags = processors.lines().find(|line| line.starts_with("flags"));
-    let flagged = flags.map(|flags| flags.split_whitespace().any(|flag| flag == "hypervisor"));
-    if !kind.is_empty() {
-        return kind.to_owned();
-    }
-    // This vendor has physical and virtual machines.
-    let physical = product.contains(".metal") || flagged == Some(false);
-    if physical {
-        return String::new();
-    }
-    let named = VENDORS.iter().find(|(mark, _)| vendor.starts_with(mark) || product.starts_with(mark));
-    let hyper_v = vendor.starts_with("Microsoft") && product.starts_with("Virtual Machine");
-    let unnamed = if flagged.is_some() { "an unnamed hypervisor" } else { "" };
-    named.map_or(if hyper_v { "Hyper-V" } else { unnamed }, |(_, name)| name).to_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -176,20 +140,5 @@ mod tests {
         assert_eq!(of(&["tmpfs", "cgroup2"]), CgroupMode::V2);
         assert_eq!(of(&["cgroup", "cgroup2", "cgroup"]), CgroupMode::Hybrid);
         assert_eq!((of(&["cgroup"]), of(&["ext4"])), (CgroupMode::V1, CgroupMode::Unknown));
-    }
-
-    #[test]
-    fn virtual_machines_are_told_from_those_that_can_be_touched() {
-        let virt = "processor: 0\nflags\t\t: fpu vme hypervisor lahf_lm\n";
-        let bare = "processor: 0\nflags\t\t: fpu vme lahf_lm\n";
-        assert_eq!(hypervisor("", "QEMU", "Standard PC", virt), "KVM");
-        assert_eq!(hypervisor("xen", "", "", bare), "xen");
-        assert_eq!(hypervisor("", "Microsoft Corporation", "Virtual Machine", virt), "Hyper-V");
-        assert_eq!(hypervisor("", "", "", virt), "an unnamed hypervisor");
-        assert_eq!(hypervisor("", "Amazon EC2", "m7i.metal-24xl", virt), "");
-        assert_eq!(hypervisor("", "Dell Inc.", "PowerEdge", bare), "");
-        let arm = "processor: 0\nFeatures\t: fp asimd\n";
-        assert_eq!(hypervisor("", "Amazon EC2", "m7g.large", arm), "Amazon EC2");
-        assert_eq!(hypervisor("", "Ampere", "Mt. Jade", arm), "");
     }
 }

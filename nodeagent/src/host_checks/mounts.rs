@@ -43,7 +43,8 @@ pub fn monitor(findings: &Findings, containers: &Arc<Containers>, mut throttle: 
             let waits_for = "its volume, which does not answer; health checks do not count meanwhile".into();
             starts.entry(container).or_insert(StartFinding { epoch, waits_for, ..StartFinding::default() });
         }
-        findings.note(|report| report.starts = Arc::new(starts));
+        let images = crate::storage::unfenced::images(containers.run_dir());
+        findings.note(|report| (report.starts, report.images) = (starts.into(), images.into()));
         if round % ROUNDS_PER_CHECK == 0
             && let Ok((down, missing)) = carriers.check(containers.run_dir(), |leaf| containers.is_frozen(leaf))
         {

@@ -256,6 +256,11 @@ impl Storages {
         self.luns.report_to(report);
     }
 
+    /// Tells the keepers of LUNs when the node's lease ends. Does not block.
+    pub fn note_lease(&self, end: cluster::Moment) {
+        self.luns.note_lease(end);
+    }
+
     /// Takes one step of the trial of a LUN that is to become a storage. May block for as long as its array does.
     pub fn try_lun(&self, step: &proto::wire::TryLun) -> proto::wire::LunTried {
         san::try_lun(self.cluster, step)
@@ -331,6 +336,7 @@ impl Storages {
         image::release(&self.run_dir, leaf)?;
         disks::release(&self.run_dir, leaf)?;
         self.mounts.release(self, leaf, None)?;
+        super::unfenced::release(&self.run_dir, leaf)?;
         let _ = fs::remove_file(self.volume_link(leaf));
         Ok(())
     }
@@ -350,6 +356,7 @@ impl Storages {
             image::release(&self.run_dir, leaf)?;
         }
         disks::sweep(&self.run_dir, known)?;
+        super::unfenced::sweep(&self.run_dir, known)?;
         // Their storages refuse late writes, so nothing waits for these.
         let unknown = self.mounts.workloads().into_iter().filter(|(leaf, _)| !known.contains(leaf));
         unknown.for_each(|(leaf, _)| drop(self.mounts.leave(self, &leaf, None)));

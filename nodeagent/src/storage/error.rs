@@ -58,6 +58,8 @@ pub enum StorageError {
          privileges of a program again, or create a new container"
     )]
     FilesNotShiftable,
+    #[error("its volume is an image, which the runtime `process` cannot mount; install crun on this node")]
+    ImageNeedsRuntime,
     #[error("its volume is an image, and the guard of this node has no pid namespace, which images need")]
     NoNamespace,
     #[error("{} contains a comma, colon, quote or backslash, which overlay options cannot express", .0.display())]
@@ -125,9 +127,15 @@ pub enum StorageError {
     CephConfig(String),
     #[error(
         "Ceph does not accept the key of client.{user}, or this node lacks it; write the output of `ceph auth get-or-create \
-         client.{user} mon 'profile rbd' osd 'profile rbd pool={pool}'` to /etc/ceph/{ceph}.client.{user}.keyring"
+         client.{user} mon 'profile rbd' osd 'profile rbd pool={pool}'` to /etc/ceph/{ceph}.client.{user}.keyring. A user \
+         that exists gets a further pool by `ceph auth caps`, which must also name the rights that it has"
     )]
     CephKey { ceph: String, user: String, pool: String },
+    #[error(
+        "pool {pool} moves removed images to its trash, where this one keeps its space; \
+         `rbd trash remove {pool}/{id}` deletes it"
+    )]
+    InTrash { pool: String, id: String },
     #[error("Ceph has no pool {0}; create it with `ceph osd pool create {0}` and `rbd pool init {0}`")]
     CephPool(String),
     #[error("{}", cluster::StorageFinding::POOL_FULL)]

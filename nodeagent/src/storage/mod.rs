@@ -3,7 +3,7 @@
 //!
 //! `folder` is the driver of the kinds directory, local and loop, and `devices` that of mirror, rbd and san. A driver hands
 //! out a `volume` for a container, which is mounted for the runtime, and a `block` source for one of the shared `disks`.
-//! `claims` say who may write.
+//! `claims` say who may write, and `unfenced` where late writes could land.
 //! `backup` reads and restores both, and `stalls` notices those that do not answer.
 
 mod driver;
@@ -11,6 +11,7 @@ mod error;
 mod folder;
 mod devices;
 mod stalls;
+pub mod unfenced;
 pub mod volume;
 pub mod disks;
 pub mod block;

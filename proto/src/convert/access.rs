@@ -22,7 +22,7 @@ same_fields! {
     JoinToken = wire::JoinToken { secret, members, nodes, expires: expires_unix_ms, for_node with empty_is_none }
     JoinRequest = wire::Join { token, name, member, node }
     NewMember = wire::join::Member { peer_address, api_address, secret }
-    NewNode = wire::join::Node { role, labels, failure_domain, secret }
+    NewNode = wire::join::Node { role, labels, failure_domain, secret, is_never_paused }
 }
 
 impl From<&Authorities> for wire::Authorities {

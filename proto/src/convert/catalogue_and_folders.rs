@@ -14,7 +14,7 @@ use crate::wire::{self, externals_command};
 
 same_fields! {
     Externals = wire::Externals { catalogue, folders, default_network with empty_is_none }
-    Folder = wire::Folder { name, path, mount_point, read_only }
+    Folder = wire::Folder { name, path, mount_point, read_only, accepts_late_writes }
     FolderUse = wire::FolderUse { folder, path, read_only }
 }
 
@@ -23,6 +23,7 @@ same_oneof! {
         SetCatalogue { url },
         RegisterFolder(folder) as "register_folder",
         RemoveFolder { name } as "remove_folder",
+        ConfigureFolder { name, accepts_late_writes } in externals_command::ConfigureFolder as "configure_folder",
         SetDefaultNetwork { name with empty_is_none } as "network",
     }
 }
@@ -42,12 +43,24 @@ pub(super) fn set_default_network(name: String) -> Result<ExternalsCommand> {
     Ok(ExternalsCommand::SetDefaultNetwork { name: under("network", empty_is_none::read(name))? })
 }
 
-pub(super) fn register_folder(folder: v1::Folder) -> Result<Command> {
+/// A folder that exists with the same place and access only gets the setting of `folder`.
+pub(super) fn register_folder(folder: v1::Folder, state: &State) -> Result<Command> {
     let path = without_last_slash(&folder.path);
     let mount_point =
         if folder.mount_point.is_empty() { path.clone() } else { without_last_slash(&folder.mount_point) };
-    let folder = Folder { name: name("name", &folder.name)?, path, mount_point, read_only: folder.read_only };
-    Ok(Command::Externals(ExternalsCommand::RegisterFolder(folder)))
+    let (name, accepts_late_writes) = (name("name", &folder.name)?, folder.accept_late_writes);
+    let folder = Folder { name: name.clone(), path, mount_point, read_only: folder.read_only, accepts_late_writes };
+    let otherwise_equal = Folder { accepts_late_writes: !accepts_late_writes, ..folder.clone() };
+    Ok(Command::Externals(match state.externals().folder(&name) == Some(&otherwise_equal) {
+        true => ExternalsCommand::ConfigureFolder { name, accepts_late_writes },
+        false => ExternalsCommand::RegisterFolder(folder),
+    }))
+}
+
+pub(super) fn update_folder(asked: v1::UpdateFolderRequest) -> Result<Command> {
+    let accepts_late_writes = super::required("accept_late_writes", asked.accept_late_writes)?;
+    let name = name("folder", &asked.folder)?;
+    Ok(Command::Externals(ExternalsCommand::ConfigureFolder { name, accepts_late_writes }))
 }
 
 pub(super) fn mounts(state: &State, said: &[v1::FolderUse]) -> Result<Arc<[FolderUse]>> {
@@ -79,6 +92,7 @@ pub fn folder_spec(folder: &Folder) -> v1::Folder {
         path: folder.path.to_string(),
         mount_point: if folder.mount_point == folder.path { String::new() } else { folder.mount_point.to_string() },
         read_only: folder.read_only,
+        accept_late_writes: folder.accepts_late_writes,
         ..v1::Folder::default()
     }
 }

@@ -79,7 +79,8 @@ same_oneof! {
         Oidc(command),
         Join(request),
 
-        JoinNode { name, role, labels, failure_domain, secret } in wire::JoinNode,
+        JoinNode { name, role, labels, failure_domain, secret, is_never_paused } in wire::JoinNode,
+        SetNeverPaused { nodes, is_never_paused } in wire::SetNeverPaused,
         RegisterNode(registration),
         SetNodeRole { node, role } in wire::SetNodeRole,
         SetNodeIntent { node, intent } in wire::SetNodeIntent,

@@ -46,8 +46,21 @@ same_oneof! {
 
 impl From<&Node> for wire::Node {
     fn from(node: &Node) -> wire::Node {
-        let Node { id, name, role, intent, health, secret, labels, failure_domain, facts, joined, registered_by, work } =
-            node;
+        let Node {
+            id,
+            name,
+            role,
+            intent,
+            health,
+            secret,
+            labels,
+            failure_domain,
+            facts,
+            joined,
+            registered_by,
+            work,
+            is_never_paused,
+        } = node;
         let (run, ends) = registered_by.0.unwrap_or_default();
         wire::Node {
             id: id.0,
@@ -62,6 +75,7 @@ impl From<&Node> for wire::Node {
             joined: joined.0,
             registered_run: run.0,
             registered_ends: ends.0,
+            is_never_paused: *is_never_paused,
             drain: work.drain.as_ref().map(Into::into),
             reboot_until_unix_ms: work.reboot_until.map(|until| until.0),
         }
@@ -83,6 +97,7 @@ impl TryFrom<wire::Node> for Node {
             failure_domain: node.failure_domain.into(),
             facts: maybe("facts", node.facts)?.map(Arc::new),
             joined: Revision(node.joined),
+            is_never_paused: node.is_never_paused,
             registered_by: RegisteredBy::new(AgentRun(node.registered_run), Incarnation(node.registered_ends)),
             work: PlannedWork {
                 drain: maybe("drain", node.drain)?,

@@ -46,6 +46,7 @@ impl From<&NodeReport> for wire::NodeReport {
             test_frames,
             addresses_missing,
             tunnel,
+            images,
         } = report;
         let path = |(address, path): (&Arc<str>, &PathFinding)| {
             let PathFinding { member, works } = *path;
@@ -116,6 +117,7 @@ impl From<&NodeReport> for wire::NodeReport {
             rechecked: rechecked.0,
             interfaces_down: interfaces_down.iter().map(|(id, name)| (id.0, text(name))).collect(),
             stalls: stalls.iter().map(|(id, epoch)| (id.0, epoch.0)).collect(),
+            images: images.iter().map(|(id, epoch)| (id.0, epoch.0)).collect(),
             test_frames: test_frames.iter().map(|(network, has_passed)| (network.to_string(), *has_passed)).collect(),
             addresses_missing: addresses_missing.iter().map(|(id, address)| (id.0, address.to_string())).collect(),
             tunnel: (**tunnel != cluster::TunnelReport::default()).then(|| (&**tunnel).into()),
@@ -158,6 +160,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
             test_frames,
             addresses_missing,
             tunnel,
+            images,
         } = report;
         let path =
             |it: wire::PathFinding| (it.address.into(), PathFinding { member: MemberId(it.member), works: it.works });
@@ -215,6 +218,7 @@ impl TryFrom<wire::NodeReport> for NodeReport {
             interfaces_down: Arc::new(
                 interfaces_down.into_iter().map(|(id, name)| (cluster::ContainerId(id), name.into())).collect(),
             ),
+            images: Arc::new(images.into_iter().map(|(id, epoch)| (ContainerId(id), Epoch(epoch))).collect()),
             stalls: Arc::new(stalls.into_iter().map(|(id, epoch)| (ContainerId(id), Epoch(epoch))).collect()),
             test_frames: Arc::new(
                 (test_frames.into_iter().map(|(network, has_passed)| Ok((name("test_frames", &network)?, has_passed))))

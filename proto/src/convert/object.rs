@@ -91,7 +91,7 @@ same_fields! {
     Storage = wire::Storage { name, kind, registered, mark, settings with omit_default }
     StorageSettings = wire::StorageSettings {
         sync_rate, verify_every: verify_every_ns, replace_after: replace_after_ns, allows_overcommit, refuses_hazards,
-        encrypts, networks,
+        encrypts, networks, aborts_writes, accepts_late_writes,
     }
 }
 

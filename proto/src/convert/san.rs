@@ -22,7 +22,7 @@ same_variants! {
 
 same_fields! {
     Lun = wire::Lun { storage, phase, survey, nodes, keys, volumes, reservation_lost: reservation_lost_unix_ms }
-    LunNode = wire::LunNode { node, initiator, is_foreign, extents, paths, paths_up }
+    LunNode = wire::LunNode { node, initiator, is_foreign, extents, paths, paths_up, is_lio }
     LunKey = wire::LunKey { key, node, stage, since: since_unix_ms, preempter, is_contested, is_absent }
     LunVolume = wire::LunVolume { volume, serial, former, extents, labelled, used, hold, wait }
     VolumeHold = wire::VolumeHold { key, ticket }
@@ -36,6 +36,7 @@ same_fields! {
     LabelledVolume = wire::LabelledVolume { serial, volume, is_own, extents }
     LunOrder = wire::LunOrder {
         storage, key, is_live, preempts, is_ready, takes_over, survey, obstacle, extents, free_extents, grants, delays,
+        trusts_preempts, outlasts_lease,
     }
     Grant = wire::Grant { volume, ticket, serial, extents, labelled, name, is_recalled }
     GrantDelay = wire::GrantDelay { volume, waits_for }

@@ -226,7 +226,7 @@ fn why_says_the_choice_and_the_refusals() {
 fn a_fencing_that_waits_for_an_operator_says_so_of_the_node_and_of_what_was_there() {
     let state = samples::state();
     let shown_node = |node: &Node| view::node(&state, node, Sight::default()).awaits_operator;
-    let (waiting, others): (Vec<_>, Vec<_>) = state.nodes().partition(|node| node.awaits_operator());
+    let (waiting, others): (Vec<_>, Vec<_>) = state.nodes().partition(|node| state.awaits_operator(node));
     let keeps = |node: &Node| state.awaited(node.id).next().is_some();
     assert!(!waiting.is_empty() && others.iter().all(|node| shown_node(node).is_empty() != keeps(node)));
     for node in waiting {
@@ -250,8 +250,8 @@ fn a_container_on_a_node_that_time_cannot_fence_says_what_that_means() {
         assignment.node = node.id;
         view::why(&state, &there, |_| false).lines.join("\n")
     };
-    let known = state.nodes().filter(|node| node.facts.is_some() && !node.awaits_operator());
-    let (safe, weak): (Vec<_>, Vec<_>) = known.partition(|node| node.class().lease_proves_end());
+    let known = state.nodes().filter(|node| node.facts.is_some() && !state.awaits_operator(node));
+    let (safe, weak): (Vec<_>, Vec<_>) = known.partition(|node| state.lease_proves_end(node));
     assert!(!weak.is_empty() && !safe.is_empty());
     assert!(weak.iter().all(|node| why_on(node).contains("if it is lost, this waits for an operator")));
     assert!(safe.iter().all(|node| !why_on(node).contains("if it is lost")));

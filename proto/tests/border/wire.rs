@@ -396,6 +396,7 @@ fn entries_and_snapshots_ask_for_no_higher_level_than_they_need() {
     let level_of = |entry: &cluster::Entry| wire::LogEntry::from(entry).feature_level;
     for (name, mut entry) in samples::entries() {
         let since = match entry.command {
+            _ if name.starts_with("set_never_paused") => cluster::level::V0_7,
             _ if name.starts_with("mirror_encryption") => cluster::level::TUNNELS,
             _ if name.starts_with("san") => cluster::level::SAN,
             _ if name.starts_with("mirror_disk") => cluster::level::WAYS_BACK,

@@ -1,5 +1,5 @@
 //! Models the takeover of one volume on a SAN. The old holder has two paths, acts on orders that may be outdated, and can
-//! lose its power. The array can hold a write back for any time, and a preempt can lose its answer.
+//! lose its power. The array can hold a write back for any time, even beyond a preempt, and that can lose its answer.
 //!
 //! Follows `decide/src/san` and `apply/san`. The 60 s for which an absent key waits are a step that is possible once the
 //! array has no write inside.
@@ -17,6 +17,7 @@ pub enum Rule {
     VolumeWaitsForItsKey,
     OnlyRevokedKeysPreempted,
     AbsenceProvesNothing,
+    PreemptProvesNothing,
     ReplacementCountsOnlyUncontested,
     PathAddedUnderSuspendedGate,
 }
@@ -29,6 +30,7 @@ impl Rules for Rule {
         Rule::VolumeWaitsForItsKey,
         Rule::OnlyRevokedKeysPreempted,
         Rule::AbsenceProvesNothing,
+        Rule::PreemptProvesNothing,
         Rule::ReplacementCountsOnlyUncontested,
         Rule::PathAddedUnderSuspendedGate,
     ];
@@ -41,6 +43,8 @@ impl Rules for Rule {
 #[derive(Clone, Copy)]
 pub struct San {
     pub rules: RuleSet<Rule>,
+    /// The array aborts the writes of a key that it preempts, and an admin has said so.
+    pub aborts_writes: bool,
 }
 
 /// The old holder gets these two keys, one after the other.
@@ -165,8 +169,8 @@ impl Array {
         self.keys = self.keys.map(|own| own.filter(|own| *own != key));
     }
 
-    fn preempt_and_abort(&mut self, key: usize) {
-        self.inside = self.inside.filter(|path| self.keys[*path] != Some(key));
+    fn preempt(&mut self, key: usize, aborts_writes: bool) {
+        self.inside = self.inside.filter(|path| !aborts_writes || self.keys[*path] != Some(key));
         self.remove(key);
     }
 }
@@ -193,6 +197,10 @@ impl State {
 }
 
 impl San {
+    fn trusts_preempts(&self) -> bool {
+        self.aborts_writes || !self.rules.has(Rule::PreemptProvesNothing)
+    }
+
     fn step_of_log(&self, state: &mut State, step: Step) -> Option<()> {
         let (has, [first, second]) = (|rule| self.rules.has(rule), state.log.stages);
         let is_current = matches!(first, Stage::Issued | Stage::Live);
@@ -245,8 +253,8 @@ impl San {
             (Step::EndRegistration, Work::Registers { key, had_first }) if state.array.has(key) => {
                 // A path that is down still has the first key.
                 if key == SECOND {
-                    state.array.preempt_and_abort(FIRST);
-                    state.old.has_replaced_first = had_first;
+                    state.old.has_replaced_first = had_first && (!state.array.has(FIRST) || self.trusts_preempts());
+                    state.array.preempt(FIRST, self.aborts_writes);
                 }
                 state.old.is_gate_open[key] = true;
                 state.old.work = Work::Idle;
@@ -297,9 +305,9 @@ impl San {
         match step {
             Step::Preempt if is_ordered && state.array.has(victim) => {
                 state.has_live_key_lost |= state.log.stages[victim] == Stage::Live;
-                state.array.preempt_and_abort(victim);
+                state.array.preempt(victim, self.aborts_writes);
                 // An earlier preempt may have left a write inside, which this one no longer finds.
-                if !state.has_seen_absence {
+                if !state.has_seen_absence && self.trusts_preempts() {
                     state.end_first_key();
                 }
             }

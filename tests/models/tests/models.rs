@@ -389,14 +389,18 @@ fn each_rule_of_the_mirror_is_needed() {
 
 #[test]
 fn no_write_lands_on_a_san_after_a_takeover() {
-    holds("SAN", San { rules: RuleSet::all() }, None);
+    holds("SAN", San { rules: RuleSet::all(), aborts_writes: false }, None);
+    holds("SAN whose array aborts writes", San { rules: RuleSet::all(), aborts_writes: true }, None);
 }
 
 #[test]
 fn each_rule_of_the_san_is_needed() {
     let without = |rule: &san::Rule| {
         let breaks = if *rule == san::Rule::OnlyRevokedKeysPreempted { "LiveKeyStays" } else { "NoLateWrite" };
-        (vec![*rule], bites("SAN", &[*rule], San { rules: RuleSet::all().without(*rule) }, breaks))
+        (
+            vec![*rule],
+            bites("SAN", &[*rule], San { rules: RuleSet::all().without(*rule), aborts_writes: false }, breaks),
+        )
     };
     every_rule_bites(san::Rule::ALL.iter().map(without).collect());
 }

@@ -154,6 +154,7 @@ pub const TABLE: &[Bug] = &[
     bug("gate-outlives-its-key", SAN, "a node registers a new key while the gate of the old one is open"),
     bug("volume-passes-on-without-its-key", SAN, "the node of a container gets its volume at once"),
     bug("absent-key-counts-as-gone", SAN, "a key that is not registered is gone without the wait"),
+    bug("confirmed-preempt-is-trusted", SAN, "a key is gone with its preempt, whatever the array does with its writes"),
     bug("recovered-log-outranks-the-labels", SAN, "a recovered cluster grants volumes without reading the labels"),
     bug("release-counts-without-its-key", SAN, "a volume passes on when a node whose key is revoked has released it"),
     // Mirrors:

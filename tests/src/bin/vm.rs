@@ -15,6 +15,7 @@ Orders, one on each line of the standard input. MACHINE is server, node-1 or nod
   on MACHINE SCRIPT              runs a bash script there
   here SCRIPT                    runs one beside the members, with quoratectl set up
   power-off MACHINE, boot NODE, restart-server, stall MACHINE, resume MACHINE, restart-agent NODE
+  pause MACHINE, unpause MACHINE   unlike a stall, a pause stops its clocks
   fail-disk NODE                 without NFS: its own disk fails until its next boot
   cut MACHINE NETWORK, heal MACHINE NETWORK      NETWORK is heartbeats, storage or both
   judge CONTAINER [VERSION]      stops a writer of records, on that version of NFS, and checks them";
@@ -163,6 +164,8 @@ fn carry_out(lab: &VmLab, line: &str) {
         "restart-server" => lab.restart_server(),
         "restart-agent" => lab.restart_agent(name),
         "fail-disk" => lab.fail_disk(name),
+        "pause" => machine().pause(),
+        "unpause" => machine().unpause(),
         "stall" => machine().stall(),
         "resume" => machine().resume(),
         "cut" => machine().cut(networks()),

@@ -363,7 +363,12 @@ impl Cluster {
     /// Joins a node of that name and returns its machine, switched off.
     #[track_caller]
     pub fn join(&mut self, name: &str) -> &mut Machine {
-        let reply = self.members[0].order("POST", "/v1/nodes", json!({ "name": name }));
+        let mut request = json!({ "name": name });
+        // All nodes are on this machine, so a hypervisor can only pause them together.
+        if self.members[0].status().is_some_and(|it| number(&it["featureLevel"]) >= cluster::level::V0_7.into()) {
+            request["neverPaused"] = true.into();
+        }
+        let reply = self.members[0].order("POST", "/v1/nodes", request);
         self.machines.push(Machine::new(name, self.folder.path(), &reply));
         self.machines.last_mut().expect("just put there")
     }

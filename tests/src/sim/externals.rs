@@ -91,6 +91,7 @@ impl World {
                 path: "/srv/media".into(),
                 mount_point: "/srv/media".into(),
                 read_only: false,
+                accepts_late_writes: false,
             })),
             ExternalsAsk::AddDhcpNetwork => dhcp_network()?,
             ExternalsAsk::AddLocalStorage => {

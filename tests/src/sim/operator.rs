@@ -130,6 +130,7 @@ impl World {
             }
             Step::JoinNode(site, name) if self.newest.node_named(name).is_none() => {
                 let command = Command::JoinNode {
+                    is_never_paused: false,
                     name: name.clone(),
                     role: self.layout.machines[site.0 as usize - 1].node.unwrap_or_default(),
                     labels: Default::default(),

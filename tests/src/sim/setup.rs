@@ -265,6 +265,7 @@ fn foundation(cluster: ClusterId, layout: &Layout, member_prefix: char) -> State
         .filter_map(|machine| machine.node)
         .zip(1u64..)
         .map(|(role, id)| Command::JoinNode {
+            is_never_paused: false,
             name: name(format!("n{id}")),
             role,
             labels: BTreeMap::new(),

@@ -55,6 +55,7 @@ impl Log {
         let (storage, template) = (name(STORAGE), name("debian"));
         let (version, digest, path, defaults, origin, architecture) = Default::default();
         let join = |node: usize| Command::JoinNode {
+            is_never_paused: false,
             name: name(&format!("node-{}", node + 1)),
             role: Role::Active,
             labels: Default::default(),

@@ -1,6 +1,7 @@
 #!/bin/bash
 # Makes this machine a disk array with Linux's iSCSI target: `array.sh PORTAL...`. It serves two LUNs from /dev/vdd, each
-# through a device of the device mapper that a test can stall or grow. Their keys outlast a power cut.
+# through a device of the device mapper that a test can stall or grow. It has the settings of docs/guides/storage/san.md.
+# Files in /var/target depart from those, for one trial each: `vendor` has another vendor name, and `without-acls` is empty.
 set -euo pipefail
 export DM_DISABLE_UDEV=1
 target=/sys/kernel/config/target gib=2097152
@@ -16,6 +17,7 @@ serve() { # serve NUMBER SERIAL FIRST_GIB GIB
     mkdir -p "$lun"
     echo "udev_path=/dev/mapper/lun$1" >"$lun/control"
     echo "$2" >"$lun/wwn/vpd_unit_serial"
+    [ ! -e /var/target/vendor ] || cat /var/target/vendor >"$lun/wwn/vendor_id"
     echo 1 >"$lun/enable"
     echo 1 >"$lun/attrib/emulate_tpu"
     [ -e "$saved" ] || return 0
@@ -33,11 +35,16 @@ for portal; do
     for lun in 0 1; do
         mkdir -p "$group/lun/lun_$lun"
         ln -s "$target/core/iblock_0/lun$lun" "$group/lun/lun_$lun/lun"
+        [ ! -e /var/target/without-acls ] || continue
         for machine in 1 2 3; do
             mkdir -p "$group/acls/iqn.2000-01.test:$machine/lun_$lun"
             ln -s "$group/lun/lun_$lun" "$group/acls/iqn.2000-01.test:$machine/lun_$lun/lun"
         done
     done
     echo 0 >"$group/attrib/authentication"
+    if [ -e /var/target/without-acls ]; then
+        echo 1 >"$group/attrib/generate_node_acls"
+        echo 0 >"$group/attrib/demo_mode_write_protect"
+    fi
 done
 for group in "$target"/iscsi/*/tpgt_*; do echo 1 >"$group/enable"; done

@@ -116,6 +116,8 @@ pub struct Options {
     pub has_backports_kernel: bool,
     /// Ceph keeps three copies on five OSDs, with its default times.
     pub has_five_osds: bool,
+    /// The array does not call itself LIO, so it can be trusted to abort writes.
+    pub has_other_array: bool,
     /// The template `postgres` is on the storages, beside `records`.
     pub postgres: bool,
     /// Nodes begin with these programs, until [`VmLab::upgrade`].
@@ -176,8 +178,8 @@ impl VmLab {
             let script = r#"mkdir -p "$2" "$3"; cp -aT "$1" "$3""#;
             shell(folder.path(), script, &[tree, &template, &place].map(|path| path.as_os_str()));
         }
-        if let Some(released) = &options.released {
-            vm::add_programs(&folder.path().join("opt/released"), released);
+        if let Some(released) = options.released.clone().or_else(other_agents) {
+            vm::add_programs(&folder.path().join("opt/released"), &released);
         }
         // Making a root needs the network of this machine.
         let ceph_root = storages.rbd().map(|_| roots::ceph());
@@ -235,6 +237,9 @@ impl VmLab {
         let server = self.storages.has_server().then_some(&self.server);
         // A machine that is reset ends with the thread that has done so.
         names.iter().map(|name| self.node(name)).chain(server).for_each(Vm::await_shell);
+        if options.has_other_array {
+            self.server.run("mkdir -p /var/target; echo OTHER >/var/target/vendor");
+        }
         std::thread::scope(|scope| {
             match server {
                 Some(_) if self.storages == Storages::San => drop(scope.spawn(|| self.serve_luns())),
@@ -243,10 +248,11 @@ impl VmLab {
             }
             at_once(&names, |name| {
                 self.node(name).prepare();
-                if options.released.is_some() {
+                if options.released.is_some() || other_agents().is_some() {
                     self.node(name).run("ln -s /opt/released /programs");
                 }
-                self.node(name).run(&format!("quoratectl --server {} node join {name}", api(MEMBERS[0])));
+                self.node(name)
+                    .run(&format!("quoratectl --server {} node join {name} --never-paused", api(MEMBERS[0])));
             });
         });
         at_once(&names, |name| {
@@ -487,6 +493,11 @@ impl Drop for VmLab {
             let _ = member.wait();
         }
     }
+}
+
+/// Returns the programs in `QUORATE_AGENTS_FROM`. With those of a release, the story of a mended fault must fail.
+fn other_agents() -> Option<Programs> {
+    std::env::var_os("QUORATE_AGENTS_FROM").map(Programs::released)
 }
 
 fn api(host: u8) -> String {

@@ -155,7 +155,7 @@ impl Vm {
         let processor = match (has_kvm(), clock) {
             (true, _) => "-accel kvm -cpu host -smp 2".to_owned(),
             (false, Clock::Real) => EMULATED.to_owned(),
-            (false, Clock::Instructions) => format!("{EMULATED} -icount shift=0,sleep=on"),
+            (false, Clock::Instructions) => format!("{EMULATED} -icount shift=0,sleep=on -rtc clock=vm"),
         };
         let fixed = format!("{processor} -m {memory_mib} -nodefaults -display none");
         let mut arguments: Vec<String> = fixed.split(' ').map(str::to_owned).collect();
@@ -268,6 +268,15 @@ impl Vm {
 
     pub fn resume(&self) {
         self.signal(Signal::CONT);
+    }
+
+    /// Pauses the machine as a hypervisor does, until [`Vm::unpause`]. Only its real-time clock goes on.
+    pub fn pause(&self) {
+        self.tell_qemu("stop");
+    }
+
+    pub fn unpause(&self) {
+        self.tell_qemu("cont");
     }
 
     pub fn cut(&self, networks: &[Network]) {

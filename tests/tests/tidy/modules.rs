@@ -11,7 +11,7 @@ const ORDER: [(&str, &str); 4] = [
     ),
     (
         "ctl/src/commands/",
-        "plan runs joining waiting warnings storage_facts copies encryption upload health folder network service spec template \
+        "pauses plan runs joining waiting warnings storage_facts copies encryption upload health folder network service spec template \
          apply member container disk backup storage validate join cluster group node account oidc api_calls completion dev \
          events notify operation reconnect status report",
     ),

@@ -13,6 +13,10 @@ pub struct LunOrder {
     pub is_live: bool,
     /// The revoked keys that the node is to remove.
     pub preempts: Vec<u64>,
+    /// A preempt that the array confirms proves that the writes of that key have ended.
+    pub trusts_preempts: bool,
+    /// The node's containers on the LUN run on without a lease, and nobody takes their volumes meanwhile.
+    pub outlasts_lease: bool,
     /// The labels are read, so volumes are granted.
     pub is_ready: bool,
     /// The header may name another cluster.

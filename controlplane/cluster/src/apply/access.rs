@@ -6,8 +6,8 @@ use super::{Done, Outcome, Rejected, Step, invalid, wrong_state};
 use crate::event::Event;
 use crate::level;
 use crate::model::access::{
-    ACCOUNTS_MAX, Account, AccountRole, AccountToken, Authorities, JOIN_TOKENS_MAX, JoinRequest, JoinToken, TOKENS_MAX,
-    token_id,
+    ACCOUNTS_MAX, Account, AccountRole, AccountToken, Authorities, JOIN_TOKENS_MAX, JoinRequest, JoinToken, NewNode,
+    TOKENS_MAX, token_id,
 };
 use crate::model::ids::{Name, SecretHash};
 use crate::model::node::Node;
@@ -178,7 +178,9 @@ impl Step<'_> {
         let known = self.state.node_named(&join_request.name).filter(|_| self.state.has_level(level::SHUTDOWN));
         let new_node = join_request.node.as_ref().filter(|new| known.is_none_or(|known| known.secret != new.secret));
         if let (Ok(_), Some(node)) = (&outcome, new_node) {
-            outcome = self.join_node(&join_request.name, node.role, &node.labels, &node.failure_domain, node.secret);
+            let NewNode { role, labels, failure_domain, secret, is_never_paused } = node;
+            let is_never_paused = is_never_paused.unwrap_or(false);
+            outcome = self.join_node(&join_request.name, *role, labels, failure_domain, *secret, is_never_paused);
         }
         if let Err(refusal) = outcome {
             *self.state = before;
@@ -224,7 +226,8 @@ impl Step<'_> {
         if let Some(member) = member {
             self.add_member(&name, &member.peer_address, &member.api_address, member.secret)?;
         }
-        self.state.put_node(Node { secret: new.secret, ..node });
+        let is_never_paused = new.is_never_paused.unwrap_or(node.is_never_paused);
+        self.state.put_node(Node { secret: new.secret, is_never_paused, ..node });
         self.state.drop_join_token(token.secret);
         self.events.push(Event::NodeSecretRenewed { node: id, name });
         Ok(Done::Nothing)

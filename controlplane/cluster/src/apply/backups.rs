@@ -313,7 +313,10 @@ impl Step<'_> {
             return self.fail(run, &fault);
         }
         self.note_lock(&run, true);
-        self.tell_of_run(&run, BackupNews::Lost, &format!("was interrupted, and begins again: {reason}"));
+        // A move between storages is tied to its two nodes, so it may have to be given up instead.
+        let is_tied = matches!(run.work, Work::Move(_)) && self.state.has_level(crate::level::V0_7);
+        let sequel = if is_tied { "" } else { ", and begins again" };
+        self.tell_of_run(&run, BackupNews::Lost, &format!("was interrupted{sequel}: {reason}"));
         self.state.put_run(Run { losses: run.losses + 1, attempt: None, fault: valid::stored_fault(reason), ..run });
     }
 

@@ -41,6 +41,15 @@ impl Step<'_> {
                 folders.sort_by(|one, other| one.name.cmp(&other.name));
                 ExternalsEvent::FolderRegistered { name: folder.name.clone() }
             }
+            ExternalsCommand::ConfigureFolder { name, accepts_late_writes } => {
+                let folder = folders.iter_mut().find(|it| it.name == *name);
+                let folder = folder.ok_or_else(|| not_found(Kind::Folder, name))?;
+                if folder.accepts_late_writes == *accepts_late_writes {
+                    return Ok(Done::Nothing);
+                }
+                folder.accepts_late_writes = *accepts_late_writes;
+                ExternalsEvent::FolderChanged { name: name.clone() }
+            }
             ExternalsCommand::RemoveFolder { name } => {
                 self.state.externals().folder(name).ok_or_else(|| not_found(Kind::Folder, name))?;
                 let mounts = |spec: &ContainerSpec| spec.folders.iter().any(|it| it.folder == *name);
@@ -55,6 +64,9 @@ impl Step<'_> {
         };
         self.state.set_externals(Externals { catalogue, folders: folders.into(), default_network });
         self.events.push(Event::Externals(event));
+        if matches!(command, ExternalsCommand::ConfigureFolder { .. }) {
+            self.release_unexposed();
+        }
         Ok(Done::Nothing)
     }
 }
@@ -70,7 +82,8 @@ fn check_url(url: &str) -> Result<(), Rejected> {
     }
 }
 
-fn check_folder(externals: &Externals, Folder { name, path, mount_point, read_only }: &Folder) -> Result<(), Rejected> {
+fn check_folder(externals: &Externals, folder: &Folder) -> Result<(), Rejected> {
+    let Folder { name, path, mount_point, read_only, accepts_late_writes: _ } = folder;
     check_path("path", path)?;
     valid::path("mount_point", mount_point)?;
     if !mount_point.starts_with('/') || !Path::new(&**path).starts_with(&**mount_point) {

@@ -9,14 +9,15 @@ use super::failures::Retry;
 use super::{Done, Outcome, Rejected, Step, valid, wrong_state};
 use crate::command::{RefusalText, reworded};
 use crate::event::Event;
-use crate::model::container::{Container, OnQuorumLoss, Order, Placement};
+use crate::model::container::{Assignment, Container, OnQuorumLoss, Order, Placement};
 use crate::model::fence::{FenceCause, Proof, Receipt, ReceiptScope};
 use crate::model::ids::{Incarnation, NodeId};
 use crate::model::names::Names;
 use crate::model::node::{Health, Node};
 use crate::model::planned_work::RETURN_AWAITED;
 use crate::model::reason::Reason;
-use crate::state::{Brake, Claim};
+use crate::query::late_writes::exposure;
+use crate::state::{Brake, Claim, State};
 
 /// With fewer voters the end of a lease must not be used: the loss of one member stops every lease *(b12)*.
 const VOTERS_FOR_TIME: usize = 3;
@@ -71,9 +72,9 @@ impl Step<'_> {
 
     /// Says so at once if only an operator can end the fencing, so that nobody waits for a timeout.
     pub(super) fn say_who_is_awaited(&mut self, node: &Node) {
-        if node.awaits_operator() {
+        if self.state.awaits_operator(node) {
             let (name, incarnation) = (node.name.clone(), node.health.incarnation());
-            let reason = node.facts.as_ref().map_or_else(Arc::default, |facts| Arc::clone(&facts.class_reason));
+            let reason = self.state.class_reason(node);
             self.events.push(Event::FencingAwaitsOperator { node: node.id, name, incarnation, reason });
         }
     }
@@ -112,11 +113,11 @@ impl Step<'_> {
                 return Err(not_proof("this proof needs an open fencing; begin that first".into()));
             }
             Health::Up { .. } | Health::Fencing { .. } => {
-                if !node.is_ended_by(proof) && node.may_serve_elsewhere() {
+                if !self.state.is_ended_by(&node, proof) && node.may_serve_elsewhere() {
                     let problem = reworded!("it may still serve an earlier generation; run `quorate-agent cross-over` on it, or confirm that it is down", was "it may serve an earlier generation; let it cross over, or confirm that it is down");
                     return Err(not_proof(problem));
                 }
-                if !node.is_ended_by(proof) {
+                if !self.state.is_ended_by(&node, proof) {
                     return Err(not_proof(
                         reworded!("in fencing class F0 the end of a lease proves nothing; confirm that the machine is off", was "in class F0 the end of a lease proves nothing; confirm that it is off"),
                     ));
@@ -166,8 +167,40 @@ impl Step<'_> {
             self.clear_blame(node.id);
         }
         let frozen = self.frozen_on(node, &proof);
+        let has_rebooted = matches!(node.health, Health::Fencing { cause: FenceCause::RebootSeen { .. }, .. });
+        if matches!(proof, Proof::LeaseOver { .. }) && !has_rebooted {
+            self.hold_back_exposed(node.id, incarnation);
+        }
         self.release_covered(node.id, incarnation, &proof);
         self.note_frozen(frozen);
+    }
+
+    /// Makes the containers wait whose late writes could still arrive, although their processes have ended.
+    fn hold_back_exposed(&mut self, id: NodeId, incarnation: Incarnation) {
+        for (container, claim) in self.claims_on(id) {
+            let Some(held) = container.assignment().filter(|_| claim == Claim::Owner) else { continue };
+            let has_ended = held.incarnation == incarnation && held.on_quorum_loss != OnQuorumLoss::Keep;
+            if has_ended && exposure(self.state, &container).is_some() {
+                self.await_receipt(container);
+            }
+        }
+    }
+
+    /// Frees those containers of `id` that wait only because of their late writes, and for which `is_safe` holds.
+    pub(super) fn release_ended(&mut self, id: NodeId, is_safe: impl Fn(&State, &Container) -> bool) {
+        for (container, claim) in self.claims_on(id) {
+            let is_held_back = claim == Claim::Owner && container.assignment().is_some_and(Assignment::may_write_late);
+            if is_held_back && is_safe(self.state, &container) {
+                self.displace(container);
+            }
+        }
+    }
+
+    /// Frees the waiting containers whose late writes an admin has accepted by now.
+    pub(super) fn release_unexposed(&mut self) {
+        for id in self.state.nodes().map(|node| node.id).collect::<Vec<_>>() {
+            self.release_ended(id, |state, container| exposure(state, container).is_none());
+        }
     }
 
     /// Whether the incarnation ends because `node` is back, and the node may have its containers again.
@@ -190,6 +223,7 @@ impl Step<'_> {
                 Claim::Owner if proof.scope() == ReceiptScope::Node || planted!("time-frees-kept") => {
                     self.displace(container)
                 }
+                Claim::Owner if assignment.may_write_late() => {}
                 Claim::Owner => match assignment.on_quorum_loss {
                     OnQuorumLoss::Stop | OnQuorumLoss::Pause => self.displace(container),
                     OnQuorumLoss::Keep => self.await_receipt(container),

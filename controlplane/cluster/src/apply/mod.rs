@@ -201,9 +201,10 @@ impl<'a> Step<'a> {
             ReleaseBrake => self.release_brake(),
             RaiseLevel { level } => self.raise_level(*level),
 
-            JoinNode { name, role, labels, failure_domain, secret } => {
-                self.join_node(name, *role, labels, failure_domain, *secret)
+            JoinNode { name, role, labels, failure_domain, secret, is_never_paused } => {
+                self.join_node(name, *role, labels, failure_domain, *secret, *is_never_paused)
             }
+            SetNeverPaused { nodes, is_never_paused } => self.set_never_paused(nodes, *is_never_paused),
             RegisterNode(registration) => self.register_node(registration),
             SetNodeRole { node, role } => self.set_node_role(*node, *role),
             SetNodeIntent { node, intent } => self.set_node_intent(*node, *intent),

@@ -23,6 +23,7 @@ impl Step<'_> {
         labels: &BTreeMap<String, String>,
         failure_domain: &Arc<str>,
         secret: SecretHash,
+        is_never_paused: bool,
     ) -> Outcome {
         valid::labels(labels)?;
         valid::failure_domain(failure_domain)?;
@@ -44,6 +45,7 @@ impl Step<'_> {
             joined: self.index,
             registered_by: RegisteredBy::default(),
             work: Default::default(),
+            is_never_paused,
         });
         self.events.push(Event::NodeJoined { node: id, name: name.clone(), role });
         Ok(Done::Node(id))
@@ -70,7 +72,7 @@ impl Step<'_> {
             Health::Joined => {}
             Health::Up { .. } | Health::Fencing { .. } if proves_empty => self.fence(&node, Proof::Empty),
             Health::Up { .. } | Health::Fencing { .. }
-                if same_boot && !paused.is_empty() && node.is_ended_by(&Proof::Guard) =>
+                if same_boot && !paused.is_empty() && self.state.is_ended_by(&node, &Proof::Guard) =>
             {
                 self.adopt_paused(&node, registration);
                 self.fence(&node, Proof::Guard);
@@ -84,9 +86,14 @@ impl Step<'_> {
             Health::Fenced { receipt } if receipt.proof.scope() == ReceiptScope::Stop => {
                 if proves_empty && self.awaits_receipt(*id, current) {
                     self.fence(&node, Proof::Empty);
-                } else if same_boot {
-                    self.adopt_kept(*id, current);
-                    self.adopt_untaken(&node, registration);
+                } else {
+                    // An agent registers only after its node has written what its ended containers left, and a reboot
+                    // has dropped that.
+                    self.release_ended(*id, |_, _| true);
+                    if same_boot {
+                        self.adopt_kept(*id, current);
+                        self.adopt_untaken(&node, registration);
+                    }
                 }
             }
             Health::Fenced { .. } => {}
@@ -109,7 +116,7 @@ impl Step<'_> {
         node.facts = Some(Arc::new(facts.clone()));
         node.registered_by = by;
         let name = node.name.clone();
-        let class = class_is_news.then(|| class_changed(&node));
+        let class = class_is_news.then(|| self.class_changed(&node));
         self.state.put_node(node);
         self.settle_terms();
         self.events.push(Event::NodeRegistered { node: *id, name, incarnation, boot: *boot });
@@ -131,7 +138,7 @@ impl Step<'_> {
     ) -> Outcome {
         valid::reason(reason)?;
         let mut node = self.node(id)?;
-        let (before, current) = (node.class(), node.health.incarnation());
+        let (before, current) = (node.reported_class(), node.health.incarnation());
         if incarnation != current || matches!(node.health, Health::Joined | Health::Fenced { .. }) {
             return Err(Rejected::StaleIncarnation { node: id, given: incarnation, current });
         }
@@ -141,10 +148,31 @@ impl Step<'_> {
         let Some(facts) = node.facts.as_mut().filter(|facts| facts.class != class) else { return Ok(Done::Node(id)) };
         let facts = Arc::make_mut(facts);
         (facts.class, facts.class_reason) = (class, Arc::clone(reason));
-        self.events.push(class_changed(&node));
+        self.events.push(self.class_changed(&node));
         self.say_who_is_awaited(&node);
         self.state.put_node(node);
         Ok(Done::Node(id))
+    }
+
+    pub(super) fn set_never_paused(&mut self, ids: &[NodeId], is_never_paused: bool) -> Outcome {
+        ids.iter().try_for_each(|id| self.node(*id).map(drop))?;
+        for id in ids {
+            let before = self.node(*id)?;
+            let node = Node { is_never_paused, ..before.clone() };
+            if self.state.fencing_class(&node) != self.state.fencing_class(&before) {
+                self.events.push(self.class_changed(&node));
+                self.say_who_is_awaited(&node);
+            }
+            if node != before {
+                self.state.put_node(node);
+            }
+        }
+        Ok(Done::Nothing)
+    }
+
+    fn class_changed(&self, node: &Node) -> Event {
+        let (class, reason) = (self.state.fencing_class(node), self.state.class_reason(node));
+        Event::NodeClassChanged { node: node.id, name: node.name.clone(), class, reason }
     }
 
     pub(super) fn set_node_role(&mut self, id: NodeId, role: Role) -> Outcome {
@@ -254,11 +282,6 @@ impl Step<'_> {
         self.events.push(Event::NodeRemoved { node: id, name: node.name });
         Ok(Done::Node(id))
     }
-}
-
-fn class_changed(node: &Node) -> Event {
-    let reason = node.facts.as_ref().map_or_else(Arc::default, |facts| Arc::clone(&facts.class_reason));
-    Event::NodeClassChanged { node: node.id, name: node.name.clone(), class: node.class(), reason }
 }
 
 /// Whether its last incarnation ended without a request.

@@ -31,6 +31,8 @@ fn check_settings(kind: &StorageKind, settings: &StorageSettings) -> Result<(), 
         refuses_hazards: _,
         encrypts: _,
         networks: _,
+        aborts_writes,
+        accepts_late_writes,
     } = *settings;
     let is_for_mirror = sync_rate.is_some() || verify_every.is_some() || replace_after.is_some();
     let (field, problem) = match () {
@@ -40,6 +42,12 @@ fn check_settings(kind: &StorageKind, settings: &StorageSettings) -> Result<(), 
         }
         () if allows_overcommit.is_some() && !kind.has_devices() => {
             ("settings.allow_overcommit", "only the kinds mirror and rbd account for their space")
+        }
+        () if aborts_writes.is_some() && !kind.is_san() => {
+            ("settings.array_aborts_writes", "only a storage of kind san has an array")
+        }
+        () if accepts_late_writes.is_some() && !kind.has_shared_folder() => {
+            ("settings.accept_late_writes", "only the kinds directory and loop can take late writes")
         }
         () if sync_rate.is_some_and(|it| !(1 << 20..=4 << 30).contains(&it)) => {
             ("settings.sync_rate_bytes", "it is not between 1 MiB and 4 GiB a second")
@@ -172,6 +180,9 @@ impl Step<'_> {
         let kind = kind.or(known.as_ref()).ok_or_else(|| not_found(Kind::Storage, name))?;
         check_settings(kind, change)?;
         self.check_encryption(name, kind, change)?;
+        if change.aborts_writes == Some(true) && self.state.lun(name).is_some_and(|lun| lun.is_lio()) {
+            return Err(invalid("settings.array_aborts_writes", crate::Lun::LIO_KEEPS_WRITES));
+        }
         if known.as_ref() != Some(kind) {
             self.register_storage(name, kind)?;
         }
@@ -180,6 +191,9 @@ impl Step<'_> {
         if settings != storage.settings {
             self.state.put_storage(Storage { settings, ..storage });
             self.events.extend(known.map(|_| Event::StorageChanged { name: name.clone() }));
+        }
+        if change.accepts_late_writes == Some(true) {
+            self.release_unexposed();
         }
         Ok(Done::Nothing)
     }

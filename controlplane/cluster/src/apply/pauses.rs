@@ -18,6 +18,7 @@ use crate::model::node_history::FrozenEpoch;
 use crate::model::reason::Reason;
 use crate::model::time::Span;
 use crate::query::groups::runs_on;
+use crate::query::late_writes::exposure;
 
 impl Step<'_> {
     /// Gives the new incarnation the frozen containers whose epoch is still open on the node. A fencing that somebody
@@ -56,6 +57,7 @@ impl Step<'_> {
             && matches!(node.health, Health::Up { .. } | Health::Fencing { cause: FenceCause::Silence, .. })
             && matches!(proof, Proof::LeaseOver { .. } | Proof::Guard);
         let frozen = |container: &Arc<Container>| {
+            exposure(self.state, container).is_none().then_some(())?;
             let held = container.assignment().filter(|it| it.incarnation == node.health.incarnation())?;
             let name = container.spec_in_force().name.clone();
             let is_as_defined = begun_as(container, &name) == container.begun_as

@@ -326,7 +326,7 @@ mod tests {
             story.refused(crate::Command::MoveContainer { container: web, target: Some(*id) });
         }
         story.register(others[0], 77, true, facts(8)).expect_err("another boot shows nothing");
-        assert!(story.state.node(others[0]).expect("it is there").awaits_operator());
+        assert!(story.state.awaits_operator(story.state.node(others[0]).expect("it is there")));
         story.record_fenced(others[0], operator()).expect("an operator's word");
         story.plan();
         assert!(story.on(web).is_some());
@@ -338,6 +338,7 @@ mod tests {
         let mut story = TestCluster::with_nodes(2);
         story.lose(NodeId(1));
         let joined = crate::Command::JoinNode {
+            is_never_paused: false,
             name: crate::test_cluster::name("late"),
             role: crate::Role::Active,
             labels: Default::default(),

@@ -57,6 +57,17 @@ impl Command {
             Command::RemoveMember { member: _ } | Command::TripBrake { silent: _, of: _ } => FIRST,
             Command::UpdateSettings { settings } => settings.level(),
 
+            Command::SetNeverPaused { nodes: _, is_never_paused: _ }
+            | Command::JoinNode { is_never_paused: true, .. }
+            | Command::Externals(
+                ExternalsCommand::ConfigureFolder { name: _, accepts_late_writes: _ }
+                | ExternalsCommand::RegisterFolder(crate::Folder { accepts_late_writes: true, .. }),
+            ) => crate::level::V0_7,
+            Command::Join(join) if join.node.as_ref().is_some_and(|node| node.is_never_paused.is_some()) => {
+                crate::level::V0_7
+            }
+            Command::San(super::SanCommand::Report { report, .. }) if report.view.is_lio => crate::level::V0_7,
+
             Command::Oidc(_) => crate::level::OIDC,
             Command::AddToken { token, .. } if token.ends_with.is_some() => crate::level::OIDC,
             Command::SetAccount { name: _, role: _, token: _ }
@@ -68,7 +79,9 @@ impl Command {
             | Command::SetAuthorities(_)
             | Command::Join(_) => ACCESS,
 
-            Command::JoinNode { name: _, role: _, labels: _, failure_domain: _, secret: _ } => FIRST,
+            Command::JoinNode { name: _, role: _, labels: _, failure_domain: _, secret: _, is_never_paused: false } => {
+                FIRST
+            }
             Command::RegisterNode(registration) => registration.level(),
             Command::SetNodeRole { node: _, role: _ }
             | Command::SetNodeIntent { node: _, intent: _ }

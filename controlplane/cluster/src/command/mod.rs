@@ -129,8 +129,14 @@ pub enum Command {
         labels: BTreeMap<String, String>,
         failure_domain: Arc<str>,
         secret: SecretHash,
+        is_never_paused: bool,
     },
     RegisterNode(Box<Registration>),
+    /// An admin confirms that no hypervisor ever pauses these machines, or takes that back.
+    SetNeverPaused {
+        nodes: Vec<NodeId>,
+        is_never_paused: bool,
+    },
     SetNodeRole {
         node: NodeId,
         role: Role,

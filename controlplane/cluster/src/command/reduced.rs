@@ -41,6 +41,7 @@ pub fn reduced(report: Arc<NodeReport>, level: u32) -> Arc<NodeReport> {
     let mut kept = (*report).clone();
     if level < crate::level::V0_7 {
         Arc::make_mut(&mut kept.machine).is_disk_low = false;
+        kept.images = Arc::default();
     }
     if level < crate::level::TUNNELS {
         kept.tunnel = Arc::default();

@@ -18,6 +18,7 @@ pub enum ExternalsEvent {
     Leased { container: ContainerId, name: Name, network: Name, address: Address, former: Option<Address> },
     DefaultNetworkSet { name: Option<Name> },
     NameServiceSet { network: Name },
+    FolderChanged { name: Name },
 }
 
 use ExternalsEvent::*;
@@ -27,6 +28,7 @@ impl ExternalsEvent {
         match self {
             CatalogueSet { .. } => "catalogue-set",
             FolderRegistered { .. } => "folder-registered",
+            FolderChanged { .. } => "folder-changed",
             FolderRemoved { .. } => "folder-removed",
             Renamed { .. } => "container-renamed",
             Leased { .. } => "address-leased",
@@ -40,6 +42,7 @@ impl ExternalsEvent {
             Renamed { container, .. } | Leased { container, .. } => Some(*container),
             CatalogueSet { .. }
             | FolderRegistered { .. }
+            | FolderChanged { .. }
             | FolderRemoved { .. }
             | NameServiceSet { .. }
             | DefaultNetworkSet { .. } => None,
@@ -53,6 +56,7 @@ impl fmt::Display for ExternalsEvent {
             CatalogueSet { url } if url.is_empty() => f.write_str("the catalogue of templates was removed"),
             CatalogueSet { url } => write!(f, "the catalogue of templates is {url}"),
             FolderRegistered { name } => write!(f, "folder {name} registered"),
+            FolderChanged { name } => write!(f, "folder {name} has new settings"),
             FolderRemoved { name } => write!(f, "folder {name} removed"),
             DefaultNetworkSet { name: Some(name) } => write!(f, "the default network is {name}"),
             DefaultNetworkSet { name: None } => f.write_str("no network is the default any more"),

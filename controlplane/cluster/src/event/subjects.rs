@@ -206,7 +206,11 @@ impl Event {
             TemplateBrought { template, storage, .. } | TemplateNotBrought { template, storage, .. } => {
                 vec![object("template", template), object("storage", storage)]
             }
-            Externals(ExternalsEvent::FolderRegistered { name } | ExternalsEvent::FolderRemoved { name }) => {
+            Externals(
+                ExternalsEvent::FolderRegistered { name }
+                | ExternalsEvent::FolderChanged { name }
+                | ExternalsEvent::FolderRemoved { name },
+            ) => {
                 vec![object("folder", name)]
             }
             Planned(

@@ -153,7 +153,7 @@ impl Tell for Event {
             }
             ContainerAwaitsReceipt { name, on, .. } => {
                 let on = names.node_name(*on);
-                write!(f, "{name}{epoch} may still run on {on}; waiting for proof that the machine is off")
+                write!(f, "{name}{epoch} may still run or write on {on}; waiting for proof that the machine is off")
             }
             ContainerStarting { name, node, .. } => {
                 write!(f, "{name}{epoch} starting on {}", names.node_name(*node))

@@ -131,4 +131,7 @@ pub struct NewNode {
     pub labels: std::collections::BTreeMap<String, String>,
     pub failure_domain: Arc<str>,
     pub secret: SecretHash,
+    /// `None` if nobody was asked. A node that joins again keeps its value then.
+    #[added(5)]
+    pub is_never_paused: Option<bool>,
 }

@@ -37,6 +37,10 @@ pub struct Folder {
     /// The path itself or a folder above it. A node on which nothing is mounted there lacks the folder.
     pub mount_point: Arc<str>,
     pub read_only: bool,
+    /// An admin lets the containers that write there fail over although late writes could damage the files.
+    #[serde(default)]
+    #[added(5)]
+    pub accepts_late_writes: bool,
 }
 
 /// A container's mount of a folder.
@@ -60,6 +64,10 @@ pub enum ExternalsCommand {
     RegisterFolder(Folder),
     RemoveFolder {
         name: Name,
+    },
+    ConfigureFolder {
+        name: Name,
+        accepts_late_writes: bool,
     },
     SetDefaultNetwork {
         name: Option<Name>,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use planted::planted;
 use serde::{Deserialize, Serialize};
 
-use super::fence::{FenceCause, FencingClass, LogsRead, Proof, Receipt};
+use super::fence::{FenceCause, FencingClass, LogsRead, Receipt};
 use super::ids::{AgentRun, BootId, Incarnation, Name, NodeId, Revision, SecretHash};
 use super::lease::LeaseTerms;
 use super::planned_work::PlannedWork;
@@ -36,6 +36,11 @@ pub struct Node {
     pub registered_by: RegisteredBy,
     #[level(DRAINS)]
     pub work: PlannedWork,
+    /// An admin has confirmed that no hypervisor ever pauses the machine.
+    #[serde(default)]
+    #[added(190)]
+    #[level(V0_7)]
+    pub is_never_paused: bool,
 }
 
 /// Identifies a registration, so that a repeated request is recognised. `None` if the agent did not say.
@@ -149,19 +154,9 @@ impl Node {
         }
     }
 
-    pub fn class(&self) -> FencingClass {
+    /// Returns the class that its guard reaches. [`State::fencing_class`](crate::State::fencing_class) is the one that counts.
+    pub fn reported_class(&self) -> FencingClass {
         self.facts.as_ref().map_or(FencingClass::F0, |facts| facts.class)
-    }
-
-    /// Whether it is being fenced and no lease proves its end: an operator must confirm that it is off.
-    pub fn awaits_operator(&self) -> bool {
-        matches!(self.health, Health::Fencing { .. }) && !self.lease_proves_end()
-    }
-
-    /// Whether waiting proves that its `stop` containers have ended. After a recovery without the logs of a majority,
-    /// other members may still grant leases *(8, a5)*.
-    pub fn lease_proves_end(&self) -> bool {
-        self.class().lease_proves_end() && !self.may_serve_elsewhere()
     }
 
     /// Whether it may still serve an earlier generation and run what that assigned to it. Only its own registration in
@@ -170,16 +165,6 @@ impl Node {
         let recovered = FenceCause::Recovered { logs: LogsRead::Fewer };
         matches!(&self.health, Health::Fencing { cause, .. } if *cause == recovered)
             && !planted!("recovery-waits-without-a-majority")
-    }
-
-    /// Whether `proof` ends the incarnation that is being fenced.
-    pub fn is_ended_by(&self, proof: &Proof) -> bool {
-        match proof {
-            Proof::LeaseOver { .. } => self.lease_proves_end(),
-            Proof::Operator { .. } | Proof::Empty => true,
-            // These prove the end of one incarnation, and the node may have had others since.
-            Proof::Confirmed { .. } | Proof::Left | Proof::Guard => !self.may_serve_elsewhere(),
-        }
     }
 
     pub fn capacity(&self) -> Resources {

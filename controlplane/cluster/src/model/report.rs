@@ -116,6 +116,12 @@ pub struct NodeReport {
     #[added(250)]
     #[level(TUNNELS)]
     pub tunnel: Arc<super::tunnel::TunnelReport>,
+    /// The epochs of programs whose volume is an image on a storage of kind directory; at most
+    /// [`NodeReport::IMAGES_MAX`].
+    #[serde(default)]
+    #[added(251)]
+    #[level(V0_7)]
+    pub images: Arc<BTreeMap<ContainerId, Epoch>>,
 }
 
 /// News of one start, which includes the mounts of shared disks.
@@ -137,6 +143,8 @@ impl NodeReport {
     pub const STALL: Span = Span::seconds(30);
     /// Keeps a report small when all volumes of a node stall. Further ones follow when these have left.
     pub const STALLS_MAX: usize = 1_024;
+    /// Keeps a report small. Further programs count as having plain files, which is the safe error.
+    pub const IMAGES_MAX: usize = 1_024;
 
     /// Whether the node has `network`, but its firewall drops the test frame. Other packets may still pass.
     pub fn drops_test_frame(&self, network: &Name) -> bool {
@@ -262,6 +270,13 @@ pub enum LateWrites {
     OwnersFixed,
     /// The server checks permissions when a file is opened, and not at each write.
     Unchecked,
+}
+
+impl LateWrites {
+    /// Whether they are known to reach an image after another node has taken it.
+    pub fn can_harm(self) -> bool {
+        !matches!(self, LateWrites::Unknown | LateWrites::Refused | LateWrites::OwnDisk)
+    }
 }
 
 /// The options of an NFS mount that matter for a failover.

@@ -43,6 +43,9 @@ pub struct LunNode {
     pub extents: u32,
     pub paths: u32,
     pub paths_up: u32,
+    /// The array gives the vendor name of Linux's own target.
+    #[added(7)]
+    pub is_lio: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, StableHash)]
@@ -57,7 +60,7 @@ pub struct LunKey {
     pub preempter: Option<NodeId>,
     /// More than one node was named for that.
     pub is_contested: bool,
-    /// It is not registered, but the array has not confirmed that its writes are aborted.
+    /// It is not registered, but the array may still carry out its writes.
     pub is_absent: bool,
 }
 
@@ -138,7 +141,7 @@ pub enum RemovalProof {
     Absent,
     /// The node had it on a path, and has replaced or preempted it on all.
     Replaced,
-    /// The array has confirmed the preempt.
+    /// An array that is known to abort writes has confirmed the preempt.
     Preempted,
     /// It has been absent for as long as an array is trusted to hold writes back.
     Waited,
@@ -203,6 +206,9 @@ impl Lun {
     /// The highest byte of the keys that a log issues, and of those with which `storage add` tries the fence.
     pub const KEY_PREFIX: u8 = 0x51;
     pub const TRIAL_KEY_PREFIX: u8 = 0x54;
+    /// The reason why no admin can switch the wait after a preempt off for such an array.
+    pub const LIO_KEEPS_WRITES: &str =
+        "the array is Linux's own target (LIO), which confirms a preempt while it still carries out writes";
 
     pub fn new(storage: Name) -> Lun {
         let (nodes, keys, volumes) = Default::default();
@@ -222,6 +228,10 @@ impl Lun {
     pub fn extents_for(bytes: u64) -> u32 {
         let extents = bytes.saturating_add(Lun::DEFINITION_BYTES).div_ceil(Lun::EXTENT_BYTES);
         u32::try_from(extents).unwrap_or(u32::MAX)
+    }
+
+    pub fn is_lio(&self) -> bool {
+        self.nodes.iter().any(|view| view.is_lio)
     }
 
     pub fn key(&self, key: u64) -> Option<&LunKey> {

@@ -28,7 +28,7 @@ pub struct Storage {
     pub settings: StorageSettings,
 }
 
-/// The settings of a mirror or a Ceph pool that can change. `None` stands for the default, and in a change for no change.
+/// The settings of a storage that can change. `None` stands for the default, and in a change for no change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, StableHash, Level, Serialize, Deserialize)]
 #[first_level(sync_rate, verify_every, replace_after, allows_overcommit, refuses_hazards)]
 pub struct StorageSettings {
@@ -51,6 +51,16 @@ pub struct StorageSettings {
     #[added(7)]
     #[level(TUNNELS)]
     pub networks: Option<Arc<[Subnet]>>,
+    /// An admin knows that the array aborts all writes of a key before it confirms its preempt.
+    #[serde(default)]
+    #[added(8)]
+    #[level(V0_7)]
+    pub aborts_writes: Option<bool>,
+    /// An admin lets its containers fail over although late writes could damage their files.
+    #[serde(default)]
+    #[added(9)]
+    #[level(V0_7)]
+    pub accepts_late_writes: Option<bool>,
 }
 
 impl StorageSettings {
@@ -68,6 +78,8 @@ impl StorageSettings {
             refuses_hazards: self.refuses_hazards,
             encrypts: change.encrypts.or(self.encrypts),
             networks: networks.filter(|networks| !networks.is_empty()).cloned(),
+            aborts_writes: change.aborts_writes.or(self.aborts_writes),
+            accepts_late_writes: change.accepts_late_writes.or(self.accepts_late_writes),
         }
     }
 }
@@ -94,6 +106,10 @@ impl Storage {
 
     pub fn encrypts(&self) -> bool {
         self.settings.encrypts == Some(true)
+    }
+
+    pub fn accepts_late_writes(&self) -> bool {
+        self.settings.accepts_late_writes == Some(true)
     }
 
     pub fn networks(&self) -> &[Subnet] {
@@ -193,6 +209,11 @@ impl StorageKind {
     /// Whether all nodes see the same files in its folder.
     pub fn has_shared_folder(&self) -> bool {
         matches!(self, StorageKind::Directory { .. } | StorageKind::Loop { .. })
+    }
+
+    /// Whether a volume on it can be plain files that all nodes reach.
+    pub fn shares_plain_files(&self) -> bool {
+        matches!(self, StorageKind::Directory { .. })
     }
 
     /// Whether every container on it gets a file system of its own, with a size.

@@ -270,7 +270,9 @@ fn stuck(state: &State, container: &Container) -> Option<Obstacle> {
     let confirm = || confirm_down(&state.node(held.node).expect("an owner exists").name);
     let (text, remedy) = match held.order {
         Order::Blocked { .. } => ("its handover is stuck: it could not be made to stop", confirm()),
-        Order::AwaitingReceipt { .. } => ("it may still run: proof that the machine is off is needed", confirm()),
+        Order::AwaitingReceipt { .. } => {
+            ("it may still run or write: proof that the machine is off is needed", confirm())
+        }
         Order::Job if container.is_in_rescue() => {
             ("a rescue has its files open", format!("`quoratectl container stop {}` ends that", container.spec.name))
         }

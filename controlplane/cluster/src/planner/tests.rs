@@ -72,7 +72,13 @@ fn container_that_fits_nowhere_blocks_no_other_of_its_size() {
     ];
     for (reason, feature_level, waiting) in unplaceable {
         let mut story = TestCluster::with_nodes(1);
-        let folder = Folder { name: name("media"), path: "/nas".into(), mount_point: "/nas".into(), read_only: true };
+        let folder = Folder {
+            name: name("media"),
+            path: "/nas".into(),
+            mount_point: "/nas".into(),
+            read_only: true,
+            accepts_late_writes: false,
+        };
         story.done(Command::Externals(ExternalsCommand::RegisterFolder(folder)));
         let folders = BTreeMap::from([(name("media"), "".into())]).into();
         let able = NodeReport { feature_level: level::NEWEST, runs_systems: true, folders, ..NodeReport::default() };
@@ -277,6 +283,7 @@ fn those_of_a_group_go_to_different_racks() {
     for (number, rack) in ["a", "a", "b"].into_iter().enumerate() {
         let node = NodeId(story.state.persistent().next_node);
         story.done(Command::JoinNode {
+            is_never_paused: false,
             name: name(&format!("node-{number}")),
             role: Role::Active,
             labels: BTreeMap::new(),

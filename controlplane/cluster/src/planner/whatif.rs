@@ -417,10 +417,10 @@ impl Comparison<'_> {
 
     fn notes(&self) -> Vec<String> {
         let lost = self.question.lose.iter().filter_map(|node| self.before.node(*node));
-        let weak = lost.filter(|node| node.up().is_some() && !node.class().lease_proves_end());
+        let weak = lost.filter(|node| node.up().is_some() && !self.before.fencing_class(node).lease_proves_end());
         let mut notes: Vec<String> = weak
             .map(|node| {
-                let (name, class) = (&node.name, node.class());
+                let (name, class) = (&node.name, self.before.fencing_class(node));
                 format!(
                     "{name} is fencing class {class}: its containers wait for `quoratectl node confirm-down {name} --i-verified --reason \"…\"`"
                 )

@@ -11,6 +11,8 @@ pub mod volumes;
 pub mod notifications;
 pub mod losses;
 pub(crate) mod failures;
+mod fencing;
+pub mod late_writes;
 pub mod pauses;
 pub mod shutdown;
 pub mod placement;

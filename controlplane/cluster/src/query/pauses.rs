@@ -23,7 +23,7 @@ pub fn obstacle(state: &State, spec: &ContainerSpec, node: NodeId) -> Option<Str
     let has_image = state.storage(&spec.storage).is_some_and(|it| it.kind.is_local() || it.kind.has_sizes());
     let mut disks = spec.disks.iter().filter_map(|part| state.disk(&part.disk));
     (!has_image && spec.privileges != Privileges::System)
-        .then(|| format!("its files on storage {} are not in an image", spec.storage))
+        .then(|| format!("storage {} may keep its files outside an image", spec.storage))
         .or_else(|| takes_late_writes(&spec.storage))
         .or_else(|| {
             disks.find_map(|disk| match &disk.spec.backing {

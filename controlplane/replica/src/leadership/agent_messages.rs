@@ -199,10 +199,10 @@ fn propose_class(node: &Node, incarnation: Incarnation, class: FencingClass, rea
         return;
     }
     let changes_state = match node.health {
-        Health::Up { .. } => class != node.class(),
+        Health::Up { .. } => class != node.reported_class(),
         // During fencing the class may only be lowered. A self-test that passes now does not prove that the containers
         // were killed when the lease ended.
-        Health::Fencing { .. } => class < node.class(),
+        Health::Fencing { .. } => class < node.reported_class(),
         Health::Joined | Health::Fenced { .. } => false,
     };
     if changes_state {

@@ -136,12 +136,12 @@ fn count_nodes(state: &State) -> u32 {
 }
 
 fn being_fenced_for_silence(state: &State) -> impl Iterator<Item = NodeId> {
-    state.fencing().filter(|node| still_counts_as_silent(node)).map(|node| node.id)
+    state.fencing().filter(|node| still_counts_as_silent(state, node)).map(|node| node.id)
 }
 
-fn still_counts_as_silent(node: &Node) -> bool {
+fn still_counts_as_silent(state: &State, node: &Node) -> bool {
     let is_for_silence = matches!(node.health, Health::Fencing { cause: FenceCause::Silence, .. });
     // A node of class F0 cannot be fenced by waiting, so its fencing stays open until an operator acts. Its silence may
     // be long past, and is not counted.
-    is_for_silence && node.class().lease_proves_end()
+    is_for_silence && state.fencing_class(node).lease_proves_end()
 }

@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster::command::Command;
-use cluster::{Brake, FenceCause, Health, Incarnation, MemberId, Moment, NodeId, Order, Proof, Span, State};
+use cluster::{
+    Assignment, Brake, FenceCause, Health, Incarnation, MemberId, Moment, NodeId, Order, Proof, Span, State,
+};
 use planted::planted;
 use record::LogPoint;
 
@@ -145,6 +147,7 @@ impl Leadership {
             is_among(&open, node, incarnation) || awaits_receipt(draft.state, node, incarnation)
         });
         self.propose_confirmations(draft);
+        self.switch_off_awaited(draft);
 
         for fencing in open {
             if !self.duties.contains_key(&fencing.node) {
@@ -167,6 +170,23 @@ impl Leadership {
         if !may_serve_elsewhere {
             draft.effects.push(Effect::Fence { node, incarnation });
         }
+    }
+
+    /// Starts the fence methods of the fenced nodes whose late writes hold containers back. The leader that began
+    /// them may have lost its office before they succeeded.
+    fn switch_off_awaited(&mut self, draft: &mut Draft<'_>) {
+        let state = draft.state;
+        let may_write_late = |node: NodeId| {
+            state.claims(node).any(|(container, _)| container.assignment().is_some_and(Assignment::may_write_late))
+        };
+        let fenced = state.nodes().filter(|node| matches!(node.health, Health::Fenced { .. }));
+        let awaited: BTreeSet<_> =
+            fenced.filter(|node| may_write_late(node.id)).map(|node| (node.id, node.health.incarnation())).collect();
+        for &(node, incarnation) in awaited.difference(&self.switched_off).filter(|it| !self.confirmed.contains_key(it))
+        {
+            draft.effects.push(Effect::Fence { node, incarnation });
+        }
+        self.switched_off = awaited;
     }
 
     /// Proposes `RecordFenced` for each fence method that has succeeded.
@@ -197,7 +217,7 @@ impl Leadership {
 
         // Waiting proves nothing for a node of class F0, or for a node that may work for an earlier generation of the
         // cluster. Its containers can outlive every lease that this leader knows of.
-        let does_time_prove_end = draft.state.node(node).is_some_and(|node| node.lease_proves_end());
+        let does_time_prove_end = draft.state.node(node).is_some_and(|node| draft.state.lease_proves_end(node));
         if !does_time_prove_end {
             return;
         }

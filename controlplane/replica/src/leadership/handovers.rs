@@ -220,7 +220,10 @@ pub fn choose_remedy(
     container: &Container,
     assignment: &Assignment,
 ) -> Remedy {
-    if !would_fencing_end_container(state, assignment) || !has_lost_storage(state, container, assignment.node) {
+    if !would_fencing_end_container(state, assignment)
+        || cluster::query::late_writes::exposure(state, container).is_some()
+        || !has_lost_storage(state, container, assignment.node)
+    {
         return Remedy::Alarm;
     }
 
@@ -231,7 +234,7 @@ pub fn choose_remedy(
             continue;
         }
         // The other fencing waits for an operator, which may take any time. So raise an alarm instead of waiting.
-        if other.awaits_operator() {
+        if state.awaits_operator(other) {
             return Remedy::Alarm;
         }
         is_other_being_fenced = true;
@@ -251,7 +254,7 @@ fn would_fencing_end_container(state: &State, assignment: &Assignment) -> bool {
         return false;
     }
     let Some(node) = state.node(assignment.node) else { return false };
-    node.class().lease_proves_end() && node.up() == Some(assignment.incarnation)
+    state.fencing_class(node).lease_proves_end() && node.up() == Some(assignment.incarnation)
 }
 
 /// Whether `node` has reported the loss of the container's storage, or of one of its shared disks.

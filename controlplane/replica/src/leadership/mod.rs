@@ -98,6 +98,8 @@ pub struct Leadership {
     /// The proofs from successful fence methods. Each is kept until it is applied, so that a dropped proposal can be
     /// repeated.
     confirmed: BTreeMap<(NodeId, Incarnation), Proof>,
+    /// The fenced incarnations with waiting containers, for which this leader has started the fence methods.
+    switched_off: BTreeSet<(NodeId, Incarnation)>,
     brake: BrakeWatch,
     overdue: Overdue,
     releases: disks::Releases,

@@ -284,7 +284,11 @@ fn concerns_all_nodes(event: &Event) -> bool {
         | Event::StorageRemoved { .. }
         | Event::TemplateRegistered { .. }
         | Event::TemplateRemoved { .. }
-        | Event::Externals(ExternalsEvent::FolderRegistered { .. } | ExternalsEvent::FolderRemoved { .. })
+        | Event::Externals(
+            ExternalsEvent::FolderRegistered { .. }
+            | ExternalsEvent::FolderChanged { .. }
+            | ExternalsEvent::FolderRemoved { .. },
+        )
         | Event::NetworkRegistered { .. }
         | Event::Site(cluster::SiteEvent::NetworkChanged { .. })
         | Event::NetworkRemoved { .. } => true,

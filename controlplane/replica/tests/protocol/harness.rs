@@ -266,6 +266,7 @@ impl Harness {
 
     pub fn join(&mut self, name: &str, link: u64) -> (NodeId, Incarnation) {
         let joined = self.propose(Command::JoinNode {
+            is_never_paused: false,
             name: Name::new(name).unwrap(),
             role: Role::Active,
             labels: BTreeMap::new(),

@@ -15,7 +15,8 @@ const KINDS: &str = "\
     container-unplaceable container-unready dates-corrected default-network-set disk-added disk-blocked disk-changed \
     disk-failed disk-given-up disk-granted disk-held disk-job-begun disk-job-done disk-job-failed disk-kept-free \
     disk-released disk-releasing disk-removed drain-begun drain-overdue encryption-changed feature-level-raised \
-    fencing-awaits-operator fencing-begun file-system-repaired folder-registered folder-removed group-changed \
+    fencing-awaits-operator fencing-begun file-system-repaired folder-changed folder-registered folder-removed \
+    group-changed \
     group-member-ready group-placed group-removed handoff-begun handover-aborted handover-begun handover-blocked \
     handover-ready incident-begun incident-ended job-begun job-done job-failed join-token-added join-token-removed \
     leftover-discarded live-move-begun logged-in \

@@ -128,13 +128,18 @@ impl Fences {
     }
 }
 
-/// Whether this member leads and the fencing of this incarnation is still open.
+/// Whether this member leads, and the fencing of this incarnation is still open or containers wait for a stronger proof.
 fn is_open(target: &Target, handle: &Handle) -> bool {
     let view = handle.view();
-    let node = view.state.as_ref().and_then(|state| state.node(target.node));
+    let Some((state, node)) = view.state.as_ref().and_then(|state| Some((state, state.node(target.node)?))) else {
+        return false;
+    };
+    let is_awaited = match node.health {
+        Health::Fencing { .. } => true,
+        Health::Fenced { .. } => state.awaited(node.id).any(|awaited| awaited == target.incarnation),
+        Health::Joined | Health::Up { .. } => false,
+    };
     view.leads
-        && node.is_some_and(|node| {
-            matches!(&node.health, Health::Fencing { incarnation, boot, .. }
-                if *incarnation == target.incarnation && *boot == target.boot)
-        })
+        && is_awaited
+        && (node.health.incarnation(), node.health.boot()) == (target.incarnation, Some(target.boot))
 }

@@ -114,7 +114,10 @@ pub enum Cluster {
 
 pub async fn run(session: &Session, command: Cluster) -> Result<()> {
     match command {
-        Cluster::Init { name, profile, only, machine } => {
+        Cluster::Init { name, profile, only, mut machine } => {
+            if only.is_none() && session.is_local() {
+                machine.ask_about_pauses()?;
+            }
             entry::init(session, name, profile, only.is_some(), &machine).await
         }
         Cluster::JoinToken(asked) => entry::join_token(session, asked).await,

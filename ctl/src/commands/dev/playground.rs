@@ -509,6 +509,8 @@ impl Playground {
                 role: role as i32,
                 labels: Default::default(),
                 failure_domain: machine.to_owned(),
+                // All nodes and members are on this machine, so a hypervisor can only pause them together.
+                never_paused: true,
             };
             let reply = client.ask(request).await.with_context(|| format!("join {}", node.name))?;
             identity::write(&self.dir.join(machine).join("agent/identity.json"), &node.name, &reply)?;

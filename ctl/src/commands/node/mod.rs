@@ -83,6 +83,22 @@ pub enum Node {
     },
     /// Confirms that a machine is off, so that its containers can start elsewhere
     ConfirmDown(ConfirmDown),
+    /// Confirms that no hypervisor ever pauses these machines, so that their containers fail over without a power switch
+    #[command(
+        after_help = "The containers of a paused or suspended machine start on other nodes, and run twice when it continues. Many \
+                      hypervisors pause a machine for a snapshot with memory, for some backups, and when its disk is full."
+    )]
+    ConfirmNeverPaused {
+        /// Names of the nodes, or @ID
+        #[arg(required_unless_present = "all")]
+        nodes: Vec<String>,
+        /// All nodes that have joined so far
+        #[arg(long, conflicts_with = "nodes")]
+        all: bool,
+        /// Take the confirmation back
+        #[arg(long)]
+        revoke: bool,
+    },
     /// Removes a node that has left or is fenced; its id is never used again
     #[command(aliases = ["delete", "rm"])]
     Remove {
@@ -110,6 +126,9 @@ pub struct Join {
     /// Name shared by machines that fail together, for example a rack or a site [default: a domain of its own]
     #[arg(long, default_value = "", hide_default_value = true)]
     failure_domain: String,
+    /// Confirm that no hypervisor ever pauses or suspends its machine; see `node confirm-never-paused`
+    #[arg(long)]
+    never_paused: bool,
     /// File to write the identity to; it contains a secret, and only the agent on that machine may have it
     #[arg(long, value_name = "FILE", default_value = IDENTITY)]
     identity: PathBuf,
@@ -183,6 +202,12 @@ pub async fn run(session: &Session, command: Node) -> Result<()> {
             let request = v1::SetNodeRoleRequest { request_id, node: node.clone(), role: role.message() as i32 };
             session.change(request, &doing, &format!("{node} is {word}")).await
         }
+        Node::ConfirmNeverPaused { nodes, all, revoke } => {
+            let named = if all { "every node".to_owned() } else { nodes.join(", ") };
+            let done = format!("{named}: {}", if revoke { "may be paused" } else { "never paused" });
+            let request = v1::ConfirmNeverPausedRequest { request_id, nodes, all, revoke };
+            session.change(request, &format!("change {named}"), &done).await
+        }
         Node::Cordon { node } => {
             let done = format!("{node} takes no new containers");
             session.change(v1::CordonRequest { request_id, node: node.clone() }, &format!("cordon {node}"), &done).await
@@ -216,7 +241,7 @@ pub async fn run(session: &Session, command: Node) -> Result<()> {
 }
 
 async fn join(session: &Session, asked: Join) -> Result<()> {
-    let Join { name, role, label, failure_domain, identity: path, force } = asked;
+    let Join { name, role, label, failure_domain, never_paused, identity: path, force } = asked;
     if path.exists() && !force {
         let problem =
             format!("{} exists already; name another file with --identity, or replace it with --force", path.display());
@@ -226,7 +251,8 @@ async fn join(session: &Session, asked: Join) -> Result<()> {
     // Before the join, since its secret is given once and must be stored.
     let place = identity::IdentityFile::prepare(&path)?;
     let role = role.message() as i32;
-    let request = v1::JoinRequest { request_id: String::new(), name: name.clone(), role, labels, failure_domain };
+    let request =
+        v1::JoinRequest { request_id: String::new(), name: name.clone(), role, labels, failure_domain, never_paused };
     let reply = match session.client.ask(request).await {
         Ok(reply) => reply,
         Err(failure) => {

@@ -11,12 +11,18 @@ use planted::planted;
 /// Time for which an array is trusted to end the writes that it had accepted: twice Linux's time limit for a command.
 pub const WRITES_END_WITHIN: Span = Span::seconds(60);
 
+/// Time without a lease after which a node without paths shuts its gate. Its queued writes must have failed before a
+/// successor has waited [`WRITES_END_WITHIN`], because some arrays hide a key until its node logs in again.
+const CUT_OFF_FOR: Span = Span::seconds(30);
+
 /// Pause after a registration that has failed. Each try costs a key and an entry of the log.
 const TRIED_AGAIN_AFTER: Span = Span::seconds(5);
 
 /// One LUN, as one node reaches it. A command returns false if it has failed, and `None` if it got no answer.
 pub trait Array {
     fn now(&self) -> Moment;
+    /// Returns the end of the node's last lease.
+    fn lease_end(&self) -> Option<Moment>;
 
     /// Returns the key whose gate is open or suspended, if there is one.
     fn gate(&mut self) -> Option<Option<u64>>;
@@ -40,7 +46,7 @@ pub trait Array {
     fn register(&mut self, path: &str, key: u64) -> Option<bool>;
     /// Reserves the LUN for all registered paths, unless it is reserved.
     fn reserve(&mut self, key: u64);
-    /// Returns whether the array has confirmed that `victim` is removed, and that its writes are aborted.
+    /// Returns whether the array has confirmed that `victim` is removed. Its writes in flight may land all the same.
     fn preempt(&mut self, key: u64, victim: u64) -> bool;
     fn read_keys(&mut self) -> Option<Registrations>;
 }
@@ -58,8 +64,8 @@ pub struct Registrations {
 pub struct Keeper {
     /// The key that is never used again, and whether the reason was a missing reservation.
     given_up: Option<(u64, bool)>,
-    /// The result for each key that it is to remove, and the time since which that key has been absent.
-    removals: BTreeMap<u64, (RemovalProof, Moment)>,
+    /// The result for each key that it is to remove, and the time since which that key has been unable to write.
+    removals: BTreeMap<u64, (RemovalProof, Option<Moment>)>,
     /// The time at which it has last given up a key without having used it.
     failed_at: Option<Moment>,
     /// The result of the last reading.
@@ -84,7 +90,7 @@ impl Keeper {
     pub fn round(&mut self, order: &LunOrder, may_change_keys: bool, array: &mut impl Array) {
         self.removals.retain(|key, _| order.preempts.contains(key));
         let Some(mut gate) = array.gate() else { return };
-        let is_kept = gate.is_some_and(|key| order.key == gate && self.keep_key(key, array));
+        let is_kept = gate.is_some_and(|key| order.key == gate && self.keep_key(order, key, array));
         if let Some(key) = gate.take_if(|_| !is_kept)
             && !(planted!("gate-outlives-its-key") && order.key != Some(key))
             && !array.shut_gate(key)
@@ -105,8 +111,13 @@ impl Keeper {
     }
 
     /// Returns whether the gate of `key` may stay open.
-    fn keep_key(&mut self, key: u64, array: &mut impl Array) -> bool {
+    fn keep_key(&mut self, order: &LunOrder, key: u64, array: &mut impl Array) -> bool {
         if self.given_up() == Some(key) {
+            return false;
+        }
+        let is_long_without_lease = array.lease_end().is_some_and(|end| array.now() >= end + CUT_OFF_FOR);
+        if is_long_without_lease && !order.outlasts_lease && array.paths().is_empty() {
+            self.given_up = Some((key, false));
             return false;
         }
         let has_its_paths = complete_paths(key, array);
@@ -154,20 +165,29 @@ impl Keeper {
     fn remove_keys(&mut self, order: &LunOrder, key: u64, replaced: &[u64], array: &mut impl Array) {
         let Some(found) = &mut self.registrations else { return };
         for &victim in &order.preempts {
-            let is_preempted = found.keys.contains(&victim) && array.preempt(key, victim);
+            let was_registered = found.keys.contains(&victim);
+            let is_preempted = was_registered && array.preempt(key, victim);
             found.keys.retain(|other| !is_preempted || *other != victim);
-            // Without a reservation, a path needs no key to write.
+            // A key can come back, and without a reservation a path needs none. Then its writes are accepted again.
+            if (was_registered || !found.is_reserved)
+                && let Some(removal) = self.removals.get_mut(&victim)
+            {
+                *removal = (RemovalProof::Absent, None);
+            }
             if found.keys.contains(&victim) || !found.is_reserved {
                 continue;
             }
+
+            let is_trusted = order.trusts_preempts || planted!("confirmed-preempt-is-trusted");
             let first_proof = match () {
-                () if is_preempted => RemovalProof::Preempted,
-                () if replaced.contains(&victim) => RemovalProof::Replaced,
+                () if is_preempted && is_trusted => RemovalProof::Preempted,
+                () if !is_preempted && replaced.contains(&victim) => RemovalProof::Replaced,
                 () => RemovalProof::Absent,
             };
             // A later preempt that succeeds has aborted only the writes of a path that was registered late.
-            let (proof, absent_since) = self.removals.entry(victim).or_insert((first_proof, array.now()));
-            if *proof != RemovalProof::Preempted && array.now() >= *absent_since + WRITES_END_WITHIN {
+            let (proof, absent_since) = self.removals.entry(victim).or_insert((first_proof, None));
+            let wait_end = *absent_since.get_or_insert(array.now()) + WRITES_END_WITHIN;
+            if *proof != RemovalProof::Preempted && array.now() >= wait_end {
                 *proof = RemovalProof::Waited;
             }
         }

@@ -10,5 +10,6 @@ mod leaving;
 mod mirror;
 mod outages;
 mod random;
+mod san;
 mod terms;
 mod work;

@@ -7,6 +7,7 @@
 //! milliseconds.
 
 mod exit;
+mod host_clock;
 mod namespaces;
 mod pauses;
 mod rehearsal;
@@ -31,6 +32,7 @@ use crate::slot::{ENTRIES, LatchReason, NamespaceState, Slot, Terms, entries, en
 use crate::sys::{self, boottime_ns};
 use crate::watchdog::Watchdog;
 use crate::{Policy, containment, fuse, network};
+use host_clock::HostClock;
 use pauses::Pauses;
 use rehearsal::Rehearsal;
 pub(crate) use setup::make_private_folder;
@@ -103,6 +105,7 @@ struct Switch {
     proving_since: u64,
     /// `None` where workloads cannot be paused.
     pauses: Option<Pauses>,
+    host_clock: Option<HostClock>,
     rehearsal: Rehearsal,
     petted_at: u64,
     agent_reported_silent: bool,
@@ -227,6 +230,7 @@ impl Switch {
             proving: GuardedIncarnation::of(PROVING),
             proving_since: 0,
             pauses,
+            host_clock: HostClock::open(),
             rehearsal: Rehearsal::default(),
             petted_at: 0,
             agent_reported_silent: false,
@@ -316,8 +320,12 @@ impl Switch {
         self.take_terms();
         self.reap();
         let mut wake_at = now + IDLE_TICK_NS;
+        let pause_ns = self.host_clock.as_mut().map_or(0, HostClock::pause_ns);
         for (index, at) in entries().enumerate() {
-            wake_at = wake_at.min(self.look_at(index, at));
+            wake_at = wake_at.min(self.look_at(index, at, pause_ns));
+        }
+        if pause_ns != 0 {
+            crate::say!("quorate-guard: WARN the hypervisor has paused this machine for {} ms", pause_ns / MILLISECOND);
         }
         wake_at = wake_at.min(self.tend_pauses()).min(self.rehearse(now));
         self.prove();
@@ -402,8 +410,8 @@ impl Switch {
         }
     }
 
-    /// Latches, ends or serves one entry. Returns when to look again.
-    fn look_at(&mut self, index: usize, at: usize) -> u64 {
+    /// Latches, ends or serves one entry. `pause_ns` has passed for the members, but not here. Returns when to look again.
+    fn look_at(&mut self, index: usize, at: usize, pause_ns: u64) -> u64 {
         let never = u64::MAX;
         let Some(state) = self.slot.entry_state(at) else { return never };
         if self.incarnations[index].as_ref().is_none_or(|guarded| guarded.incarnation != state.incarnation) {
@@ -418,7 +426,7 @@ impl Switch {
             self.slot.set_latch(at, LatchReason::NoDeadline);
             return self.end(index, at);
         }
-        if state.deadline_ns != 0 && now >= state.deadline_ns {
+        if state.deadline_ns != 0 && now.saturating_add(pause_ns) >= state.deadline_ns {
             let reason = if guarded.inherited { LatchReason::NoDeadline } else { LatchReason::Deadline };
             self.slot.set_latch(at, reason);
             return self.end(index, at);
@@ -555,6 +563,7 @@ impl Switch {
         self.incarnations = Default::default();
         self.proving = GuardedIncarnation::of(PROVING);
         self.pauses = None;
+        self.host_clock = None;
         self.rehearsal = Rehearsal::default();
         self.log_pipe.let_go();
     }

@@ -7,6 +7,7 @@ use std::os::fd::{AsRawFd as _, BorrowedFd};
 use cluster::Subnet;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
 use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::address::{AddressAttribute, AddressCacheInfo, AddressHeaderFlags, AddressMessage};
 use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
 use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteMetric, RouteProtocol, RouteType};
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
@@ -54,6 +55,19 @@ impl TunnelRoute {
 }
 
 impl Netlink {
+    /// Gives the tunnel its address, as a deprecated one. The kernel could otherwise choose it as the source of other
+    /// connections, whose answers the tunnel's guards drop.
+    pub fn add_tunnel_address(&mut self, index: u32, address: std::net::IpAddr) -> io::Result<()> {
+        let (mut message, mut lifetimes) = (AddressMessage::default(), AddressCacheInfo::default());
+        (lifetimes.ifa_preferred, lifetimes.ifa_valid) = (0, u32::MAX);
+        message.header.family = family(address);
+        message.header.prefix_len = 128;
+        message.header.index = index;
+        message.header.flags = AddressHeaderFlags::NoDad;
+        message.attributes = vec![AddressAttribute::Local(address), AddressAttribute::CacheInfo(lifetimes)];
+        self.order(RouteNetlinkMessage::NewAddress(message), NLM_F_CREATE | NLM_F_EXCL)
+    }
+
     /// Returns the interface `name`, or `None` if there is none.
     pub fn find(&mut self, name: &str) -> io::Result<Option<Link>> {
         let mut request = LinkMessage::default();

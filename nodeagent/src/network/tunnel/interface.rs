@@ -103,11 +103,11 @@ impl Interface {
     }
 
     fn add_address_and_routes(&self, netlink: &mut Netlink, index: u32, subnet: Subnet) -> io::Result<()> {
-        match created(netlink.add_host_address(index, self.address)) {
+        match created(netlink.add_tunnel_address(index, self.address)) {
             // Many sites turn IPv6 off for all interfaces by default.
             Err(error) if error.raw_os_error() == Some(libc::EACCES) => {
                 fs::write(format!("/proc/sys/net/ipv6/conf/{TUNNEL_INTERFACE}/disable_ipv6"), "0")?;
-                netlink.add_host_address(index, self.address)?;
+                netlink.add_tunnel_address(index, self.address)?;
             }
             added => added?,
         }

@@ -2,7 +2,7 @@
 //! only", which lets all its paths write. It removes the keys of earlier holders, so the array refuses their late writes.
 //! Source: the kernel's Documentation/block/pr.rst, and SCSI Primary Commands 4, section 5.13.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::ops::Range;
@@ -15,23 +15,10 @@ use rustix::io::Errno;
 use rustix::ioctl::{Ioctl, IoctlOutput, Opcode, ioctl};
 
 use super::paths::{self, DevicePath};
+use super::scsi::{self, CHECK_CONDITION, CONFLICT, Direction, GOOD, TRIES};
 use crate::host::error::Step as _;
 use crate::storage::error::DeviceError;
 
-/// Constants of linux/pr.h.
-const REGISTER: Opcode = 0x4018_70C8;
-const RESERVE: Opcode = 0x4010_70C9;
-const PREEMPT_ABORT: Opcode = 0x4018_70CC;
-const WRITE_EXCLUSIVE_REGISTRANTS_ONLY: u64 = 3;
-const IGNORE_KEY: u64 = 1;
-/// Answers of a device.
-const GOOD: i32 = 0;
-const CHECK_CONDITION: i32 = 2;
-const CONFLICT: i32 = 0x18;
-/// Bits of an answer in which Linux 6.1 leaves a remark of its own on a failure (`set_scsi_ml_byte`).
-const REMARK: i32 = 0xff00;
-/// Number of tries of a command. A device reports news, such as a reset or a removed key, by failing the next one.
-const TRIES: usize = 4;
 /// Number of the oldest and of the newest earlier keys that are removed. More lie between only after a recovery, which
 /// skips numbers.
 const KEYS_MAX: u64 = 128;
@@ -39,12 +26,62 @@ const KEYS_MAX: u64 = 128;
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 pub const WRITES_END_WITHIN: Duration = Duration::from_millis(decide::san::WRITES_END_WITHIN.as_millis());
 
-/// One command, with its structure in words of 8 bytes. Pairs of 4 bytes have their first half in the lower bits, as on
+/// A change of the keys or of the reservation.
+#[derive(Clone, Copy)]
+enum Change {
+    /// Replaces the key `old` of the path by `new`. 0 stands for none.
+    Replace {
+        old: u64,
+        new: u64,
+    },
+    /// Replaces whichever key the path has.
+    Register(u64),
+    Reserve(u64),
+    PreemptAndAbort {
+        key: u64,
+        victim: u64,
+    },
+}
+
+impl Change {
+    /// Returns PERSISTENT RESERVE OUT, and its parameters.
+    fn for_scsi(self) -> ([u8; 10], [u8; 24]) {
+        const WRITE_EXCLUSIVE_REGISTRANTS_ONLY: u8 = 5;
+        const OUTLASTS_POWER_LOSS: u8 = 1;
+        let (action, kind, flags, key, other) = match self {
+            Change::Replace { old, new } => (0, 0, OUTLASTS_POWER_LOSS, old, new),
+            Change::Register(key) => (6, 0, OUTLASTS_POWER_LOSS, 0, key),
+            Change::Reserve(key) => (1, WRITE_EXCLUSIVE_REGISTRANTS_ONLY, 0, key, 0),
+            Change::PreemptAndAbort { key, victim } => (5, WRITE_EXCLUSIVE_REGISTRANTS_ONLY, 0, key, victim),
+        };
+        let mut parameters = [0; 24];
+        parameters[..8].copy_from_slice(&key.to_be_bytes());
+        parameters[8..16].copy_from_slice(&other.to_be_bytes());
+        parameters[20] = flags;
+        ([0x5F, action, kind, 0, 0, 0, 0, 0, parameters.len() as u8, 0], parameters)
+    }
+
+    /// Returns the call of linux/pr.h, which also reaches NVMe.
+    fn for_kernel(self) -> Call {
+        const WRITE_EXCLUSIVE_REGISTRANTS_ONLY: u64 = 3;
+        const IGNORE_KEY: u64 = 1;
+        match self {
+            Change::Replace { old, new } => Call(0x4018_70C8, [old, new, 0]),
+            Change::Register(key) => Call(0x4018_70C8, [0, key, IGNORE_KEY]),
+            Change::Reserve(key) => Call(0x4010_70C9, [key, WRITE_EXCLUSIVE_REGISTRANTS_ONLY, 0]),
+            Change::PreemptAndAbort { key, victim } => {
+                Call(0x4018_70CC, [key, victim, WRITE_EXCLUSIVE_REGISTRANTS_ONLY])
+            }
+        }
+    }
+}
+
+/// One call, with its structure in words of 8 bytes. Pairs of 4 bytes have their first half in the lower bits, as on
 /// all processors that Quorate runs on.
-struct Command(Opcode, [u64; 3]);
+struct Call(Opcode, [u64; 3]);
 
 // SAFETY: the kernel reads at most the three words, and answers with a number.
-unsafe impl Ioctl for Command {
+unsafe impl Ioctl for Call {
     type Output = i32;
     const IS_MUTATING: bool = false;
 
@@ -61,33 +98,33 @@ unsafe impl Ioctl for Command {
     }
 }
 
-fn send(path: &DevicePath, opcode: Opcode, words: [u64; 3]) -> io::Result<i32> {
-    send_up_to(TRIES, path, opcode, words)
+fn send(path: &DevicePath, change: Change) -> io::Result<i32> {
+    send_up_to(TRIES, path, change)
 }
 
-fn send_up_to(tries: usize, path: &DevicePath, opcode: Opcode, words: [u64; 3]) -> io::Result<i32> {
+fn send_up_to(tries: usize, path: &DevicePath, change: Change) -> io::Result<i32> {
     let device: File = path.open()?;
     for _ in 0..tries {
-        // SAFETY: the operation is what its type says.
-        match status(unsafe { ioctl(&device, Command(opcode, words)) }?) {
-            CHECK_CONDITION => {}
-            answer => return Ok(answer),
+        let answer = if path.is_scsi() {
+            let (command, mut parameters) = change.for_scsi();
+            scsi::send(&device, &command, Direction::ToDevice, &mut parameters)?
+        } else {
+            // SAFETY: the operation is what its type says.
+            unsafe { ioctl(&device, change.for_kernel()) }?
+        };
+        if answer != CHECK_CONDITION {
+            return Ok(answer);
         }
     }
     Ok(CHECK_CONDITION)
 }
 
-/// Returns an answer without the kernel's remark. No failure becomes [`GOOD`] by that.
-fn status(answer: i32) -> i32 {
-    if matches!(answer & !REMARK, CHECK_CONDITION | CONFLICT) { answer & !REMARK } else { answer }
-}
-
 /// Sends a command on one path after the other, until an answer is among `wanted`. Otherwise returns a conflict if there
 /// was one, or else the last answer.
-fn send_on_any(paths: &[DevicePath], opcode: Opcode, words: [u64; 3], wanted: &[i32]) -> io::Result<i32> {
+fn send_on_any(paths: &[DevicePath], change: Change, wanted: &[i32]) -> io::Result<i32> {
     let mut outcome = Err(io::Error::other("it has no path"));
     for path in paths {
-        match send(path, opcode, words) {
+        match send(path, change) {
             Ok(answer) if wanted.contains(&answer) => return Ok(answer),
             _ if matches!(outcome, Ok(CONFLICT)) => {}
             answer => outcome = answer,
@@ -131,7 +168,9 @@ fn is_offline(folder: &Path) -> bool {
 
 /// Errs if the device has no persistent reservations. Changes nothing: it removes a key that was never registered.
 pub fn can_reserve(path: &Path) -> Result<(), DeviceError> {
-    match usable_paths(path).and_then(|paths| send_on_any(&paths, REGISTER, [0, 0, 0], &[GOOD, CONFLICT])) {
+    match usable_paths(path)
+        .and_then(|paths| send_on_any(&paths, Change::Replace { old: 0, new: 0 }, &[GOOD, CONFLICT]))
+    {
         Ok(GOOD | CONFLICT) => Ok(()),
         Ok(CHECK_CONDITION) => Err(DeviceError::NoReservations(path.into())),
         Ok(status) => Err(DeviceError::Silent { device: path.into(), status }),
@@ -145,30 +184,23 @@ pub fn can_reserve(path: &Path) -> Result<(), DeviceError> {
 pub(crate) struct EarlierKeys {
     /// The key of the last holder that is known to have mounted the device.
     first: u64,
-    removals: BTreeMap<u64, Removal>,
+    /// The keys that were registered, or that a failed command may have removed.
+    removed: BTreeSet<u64>,
     /// A path has not said whether it had an earlier key, which the registration may then have replaced.
     is_incomplete: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Removal {
-    /// The device has confirmed that its writes are aborted, or it was this node's own.
-    Confirmed,
-    /// A command has failed. The key may be gone while the array still carries out a write under it.
-    Unconfirmed,
 }
 
 impl EarlierKeys {
     /// Whether an earlier holder may not have given its key back: it was lost, or had kept the key for this same reason.
     pub fn were_there(&self) -> bool {
-        !self.removals.is_empty() || self.is_incomplete
+        !self.removed.is_empty() || self.is_incomplete
     }
 
-    /// Whether a write of an earlier holder may still be inside the array. An absent key proves nothing if a mount in
-    /// between has kept its own key: that one may have failed just because its removal was not confirmed.
-    pub fn may_write_late(&self) -> bool {
-        self.removals.values().any(|removal| *removal == Removal::Unconfirmed)
-            || !self.removals.is_empty() && !self.removals.contains_key(&self.first)
+    /// Whether a write of an earlier holder may still be inside the array, which a confirmed preempt does not rule out.
+    /// `is_unmounted`: the file system was closed cleanly, which is the last write of its holder. That says nothing about a
+    /// later holder, which may have been lost in its first write.
+    pub fn may_write_late(&self, is_unmounted: bool) -> bool {
+        self.removed.iter().any(|key| *key != self.first || !is_unmounted)
     }
 
     /// Notes the keys that this node has kept on one path. A path that does not answer is asked only once.
@@ -178,7 +210,7 @@ impl EarlierKeys {
                 self.is_incomplete = true;
                 return;
             };
-            self.removals.extend(is_own.then_some((old, Removal::Confirmed)));
+            self.removed.extend(is_own.then_some(old));
         }
     }
 
@@ -190,16 +222,12 @@ impl EarlierKeys {
     ) -> Result<(), DeviceError> {
         let mut failure = Err(io::Error::other("it has no path"));
         for (answer, took) in answers {
-            if matches!(answer, Ok(GOOD)) {
-                self.removals.insert(old, Removal::Confirmed);
-                return Ok(());
-            }
             // A key that is not registered is a conflict.
             let is_absent = matches!(answer, Ok(CONFLICT));
             if !is_absent || took > ANSWERS_WITHIN {
-                self.removals.entry(old).or_insert(Removal::Unconfirmed);
+                self.removed.insert(old);
             }
-            if is_absent {
+            if is_absent || matches!(answer, Ok(GOOD)) {
                 return Ok(());
             }
             failure = answer;
@@ -249,14 +277,14 @@ pub(crate) fn reserve(path: &Path, key: u64, earlier: Range<u64>, found: &mut Ea
 
 /// Returns the device's answer, which is a conflict if another path has the reservation.
 pub(crate) fn reserve_on_any(paths: &[DevicePath], key: u64) -> io::Result<i32> {
-    send_on_any(paths, RESERVE, [key, WRITE_EXCLUSIVE_REGISTRANTS_ONLY, 0], &[GOOD])
+    send_on_any(paths, Change::Reserve(key), &[GOOD])
 }
 
 fn preempt(tries: usize, path: &DevicePath, key: u64, victim: u64) -> io::Result<i32> {
-    send_up_to(tries, path, PREEMPT_ABORT, [key, victim, WRITE_EXCLUSIVE_REGISTRANTS_ONLY])
+    send_up_to(tries, path, Change::PreemptAndAbort { key, victim })
 }
 
-/// Returns whether the device has confirmed that `victim` is removed, and that its writes are aborted.
+/// Returns whether the device has confirmed that `victim` is removed.
 pub(crate) fn preempt_on_any(paths: &[DevicePath], key: u64, victim: u64) -> bool {
     paths.iter().any(|path| matches!(preempt(TRIES, path, key, victim), Ok(GOOD)))
 }
@@ -271,7 +299,7 @@ pub(crate) fn try_register(path: &DevicePath, key: u64) -> Option<bool> {
 }
 
 fn register(path: &DevicePath, key: u64) -> Result<(), DeviceError> {
-    let answer = send(path, REGISTER, [0, key, IGNORE_KEY]).step("register with it")?;
+    let answer = send(path, Change::Register(key)).step("register with it")?;
     if answer == GOOD { Ok(()) } else { Err(DeviceError::RegistrationRefused(answer)) }
 }
 
@@ -289,12 +317,12 @@ pub(crate) fn register_if(path: &DevicePath, key: u64, holds: impl Fn() -> bool)
 
 /// Removes `key` from one path. Returns whether the path is certainly without it.
 pub(crate) fn take_back(path: &DevicePath, key: u64) -> bool {
-    matches!(send(path, REGISTER, [key, 0, 0]), Ok(GOOD | CONFLICT))
+    matches!(send(path, Change::Replace { old: key, new: 0 }), Ok(GOOD | CONFLICT))
 }
 
 /// Whether `path` is registered under `key`; `None` if it does not say. Changes nothing: it replaces the key by itself.
 pub(crate) fn has_key(path: &DevicePath, key: u64) -> Option<bool> {
-    match send(path, REGISTER, [key, key, 0]) {
+    match send(path, Change::Replace { old: key, new: key }) {
         Ok(GOOD) => Some(true),
         Ok(CONFLICT) => Some(false),
         _ => None,
@@ -303,7 +331,8 @@ pub(crate) fn has_key(path: &DevicePath, key: u64) -> Option<bool> {
 
 /// Removes `key` from every path that is up, and with it the reservation. Any other key stays.
 pub(crate) fn unregister(path: &Path, key: u64) -> io::Result<()> {
-    let answers: Vec<_> = usable_paths(path)?.iter().map(|path| send(path, REGISTER, [key, 0, 0])).collect();
+    let answers: Vec<_> =
+        usable_paths(path)?.iter().map(|path| send(path, Change::Replace { old: key, new: 0 })).collect();
     answers.into_iter().try_for_each(|answer| answer.map(drop))
 }
 
@@ -337,40 +366,39 @@ mod tests {
         assert!(!set("sda", "blocked\n") && set("sda", "transport-offline\n"));
     }
 
-    #[test]
-    fn the_remark_of_the_kernel_hides_no_conflict_and_makes_no_success() {
-        assert_eq!([0x18, 0x118, 0x402, 0].map(status), [CONFLICT, CONFLICT, CHECK_CONDITION, GOOD]);
-        assert_eq!([0x300, 0x1_0000, 0x1_0018].map(status), [0x300, 0x1_0000, 0x1_0018]);
-    }
-
     /// Takes the answers of the paths to the removal of each key, with their milliseconds. Returns whether the new holder
-    /// keeps its key, and whether it waits.
-    fn take_over(keys: &[&[(i32, u64)]]) -> (bool, bool) {
+    /// keeps its key, whether it waits after a clean unmount, and whether it waits otherwise.
+    fn take_over(keys: &[&[(i32, u64)]]) -> [bool; 3] {
         let mut found = EarlierKeys::default();
         for (old, answers) in (0..).zip(keys) {
             let answers = answers.iter().map(|(status, took)| (Ok(*status), Duration::from_millis(*took)));
             found.remove(old, answers).expect("a path answers");
         }
-        (found.were_there(), found.may_write_late())
+        [found.were_there(), found.may_write_late(true), found.may_write_late(false)]
     }
 
     /// `DID_TRANSPORT_FAILFAST`, in the byte of the host.
     const PATH_LOST: i32 = 0xf_0000;
 
     #[test]
-    fn a_key_that_the_device_has_removed_or_never_had_costs_no_wait() {
-        assert_eq!(take_over(&[]), (false, false));
-        assert_eq!(take_over(&[&[(CONFLICT, 5)], &[(CONFLICT, 5)]]), (false, false));
-        assert_eq!(take_over(&[&[(GOOD, 9_000)], &[(CONFLICT, 5)]]), (true, false));
-        assert_eq!(take_over(&[&[(PATH_LOST, 10_000), (GOOD, 5)]]), (true, false));
+    fn keys_that_were_given_back_cost_no_wait() {
+        assert_eq!(take_over(&[]), [false; 3]);
+        assert_eq!(take_over(&[&[(CONFLICT, 5)], &[(CONFLICT, 5)]]), [false; 3]);
+    }
+
+    #[test]
+    fn a_confirmed_preempt_costs_the_wait_unless_its_holder_has_unmounted() {
+        assert_eq!(take_over(&[&[(GOOD, 5)], &[(CONFLICT, 5)]]), [true, false, true]);
+        assert_eq!(take_over(&[&[(PATH_LOST, 10_000), (GOOD, 5)]]), [true, false, true]);
+        assert_eq!(take_over(&[&[(GOOD, 5)], &[(GOOD, 5)]]), [true; 3], "a later holder has begun to mount");
     }
 
     #[test]
     fn an_absent_key_proves_nothing_after_a_removal_that_has_failed() {
-        assert_eq!(take_over(&[&[(PATH_LOST, 10_000), (CONFLICT, 5)]]), (true, true), "on another path");
-        assert_eq!(take_over(&[&[(CONFLICT, 30_000)]]), (true, true), "in the kernel");
-        assert_eq!(take_over(&[&[(CHECK_CONDITION, 5), (CONFLICT, 5)]]), (true, true), "on the same path");
-        assert_eq!(take_over(&[&[(CONFLICT, 5)], &[(GOOD, 5)]]), (true, true), "in an earlier mount");
+        assert_eq!(take_over(&[&[(PATH_LOST, 10_000), (CONFLICT, 5)]]), [true, false, true], "on another path");
+        assert_eq!(take_over(&[&[(CONFLICT, 30_000)]]), [true, false, true], "in the kernel");
+        assert_eq!(take_over(&[&[(CHECK_CONDITION, 5), (CONFLICT, 5)]]), [true, false, true], "on the same path");
+        assert_eq!(take_over(&[&[(CONFLICT, 5)], &[(GOOD, 5)]]), [true; 3], "in an earlier mount");
     }
 
     #[test]
@@ -385,7 +413,7 @@ mod tests {
         for (answer, keeps) in [(Some(false), false), (Some(true), true), (None, true)] {
             let mut found = EarlierKeys::default();
             found.note_own([(0, answer)].into_iter());
-            assert_eq!((found.were_there(), found.may_write_late()), (keeps, false), "{answer:?}");
+            assert_eq!((found.were_there(), found.may_write_late(true)), (keeps, false), "{answer:?}");
         }
     }
 

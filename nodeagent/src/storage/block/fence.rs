@@ -174,8 +174,7 @@ pub fn return_delegation(path: &Path) {
 pub fn probe(path: &Path) -> io::Result<LateWrites> {
     let folder = path.parent().expect("it is in a folder");
     if !nfs::is_nfs(folder) {
-        let is_own = OF_ONE_MACHINE.contains(&(rustix::fs::statfs(folder)?.f_type as u32));
-        return Ok(if is_own { LateWrites::OwnDisk } else { LateWrites::NotNfs });
+        return Ok(if is_of_one_machine(folder)? { LateWrites::OwnDisk } else { LateWrites::NotNfs });
     }
     let (holder, next) = (fence::owner_of(Epoch(1)), fence::owner_of(Epoch(2)));
     let is_denied =
@@ -201,6 +200,11 @@ pub fn probe(path: &Path) -> io::Result<LateWrites> {
         }
     }
     Ok(LateWrites::Refused)
+}
+
+/// Whether `path` is on a file system that other machines can reach only through this kernel.
+pub fn is_of_one_machine(path: &Path) -> io::Result<bool> {
+    Ok(OF_ONE_MACHINE.contains(&(rustix::fs::statfs(path)?.f_type as u32)))
 }
 
 /// Whether a file that this process has created as root belongs to somebody else.

@@ -5,7 +5,7 @@
 //! A source is an `image` file behind a `loop_device`, with a `fence` against late writes, or a whole `device`, which is
 //! reserved on each of its `paths`, also on those that the `registrar` finds later. `ext4` and its `repair` are written once for both. A
 //! `hold` lets any agent release the device, and `watch` notices a file system that has failed. The LUN of a storage
-//! uses the same commands for its keys, and reads them back with `registrations`.
+//! uses the same commands for its keys, and reads them back with `registrations`. `scsi` carries both.
 
 pub mod image;
 pub(super) mod fence;
@@ -13,6 +13,7 @@ pub(super) mod loop_device;
 pub(super) mod mapper;
 pub mod device;
 pub(super) mod paths;
+mod scsi;
 pub(super) mod registrations;
 pub mod registrar;
 pub(super) mod ext4;
@@ -151,8 +152,9 @@ fn take_device(order: &Order<'_>, path: &Path, keys: &Range<u64>, uuid: u128) ->
         let reserved = device::reserve(path, keys.end, keys.clone(), &mut earlier);
         note(number, Some(keys.end), writes, earlier.were_there())?;
         reserved?;
-        if earlier.may_write_late() {
-            order.progress.waits_for("the writes of its last holder to end, because the device has not confirmed that");
+        let is_unmounted = Superblock::find(&fence::read(path)?)?.is_some_and(|superblock| superblock.closed);
+        if earlier.may_write_late(is_unmounted) {
+            order.progress.waits_for("60 s to pass, because the array may still carry out writes of its last holder");
             std::thread::sleep(device::WRITES_END_WITHIN);
         }
     }

@@ -41,7 +41,7 @@ pub(crate) fn of(device: &Path) -> io::Result<Vec<DevicePath>> {
 /// Returns all paths of the SCSI device with that id, also those that no multipath device has.
 pub(crate) fn with_wwid(wwid: &str) -> Vec<DevicePath> {
     let mut paths = listed(Path::new(DISKS));
-    paths.retain(|path| path.name.starts_with("sd") && path.wwid().is_some_and(|own| own == wwid));
+    paths.retain(|path| path.is_scsi() && path.wwid().is_some_and(|own| own == wwid));
     paths.sort_by(|one, other| one.name.cmp(&other.name));
     paths
 }
@@ -85,6 +85,20 @@ impl DevicePath {
     /// False while a command would fail, or would wait for the transport to reconnect.
     pub fn is_running(&self) -> bool {
         self.read("device/state").is_none_or(|state| matches!(state.as_str(), "running" | "live"))
+    }
+
+    pub fn is_scsi(&self) -> bool {
+        self.name.starts_with("sd")
+    }
+
+    /// Whether it leads to a controller that keeps keys, but neither reads nor writes for now (ALUA).
+    pub fn is_standby(&self) -> bool {
+        self.read("device/access_state").is_some_and(|state| state == "standby")
+    }
+
+    /// Whether the array gives the vendor name of Linux's own target.
+    pub fn is_lio(&self) -> bool {
+        self.read("device/vendor").is_some_and(|vendor| vendor == "LIO-ORG")
     }
 
     /// Returns the id that all paths of one SCSI device share.

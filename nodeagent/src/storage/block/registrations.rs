@@ -1,56 +1,22 @@
 //! Reads the keys and the reservation of a SCSI device, with the command PERSISTENT RESERVE IN. Linux has no call of its
-//! own for that, so it goes through `SG_IO`. Source: scsi/sg.h, and SCSI Primary Commands 4, section 6.15.
+//! own for that. Source: SCSI Primary Commands 4, section 6.15.
 
-use std::ffi::c_void;
 use std::io;
 
 use decide::san::Registrations;
-use rustix::ioctl::{Opcode, Updater, ioctl};
 
 use super::paths::DevicePath;
+use super::scsi::{self, CHECK_CONDITION, Direction, GOOD, TRIES};
 
-const SG_IO: Opcode = 0x2285;
-const FROM_DEVICE: i32 = -3;
 const PERSISTENT_RESERVE_IN: u8 = 0x5E;
 const READ_KEYS: u8 = 0;
 const READ_RESERVATION: u8 = 1;
 const REPORT_CAPABILITIES: u8 = 2;
 const WRITE_EXCLUSIVE_REGISTRANTS_ONLY: u8 = 5;
-const CHECK_CONDITION: u8 = 2;
-/// The usual limit of Linux. A shorter one would make it reset an array that is merely slow.
-const TIMEOUT_MS: u32 = 30_000;
-/// Number of tries of a command. A device reports news, such as a reset or a removed key, by failing the next one.
-const TRIES: usize = 4;
 /// Room for 4,095 registered paths.
 const KEYS_BYTES: u16 = 32 << 10;
 /// An answer begins with a generation, and with the length of the rest.
 const HEAD_BYTES: usize = 8;
-
-/// `struct sg_io_hdr`.
-#[repr(C)]
-struct Request {
-    interface: i32,
-    direction: i32,
-    command_bytes: u8,
-    sense_bytes: u8,
-    vectors: u16,
-    data_bytes: u32,
-    data: *mut c_void,
-    command: *const u8,
-    sense: *mut u8,
-    timeout_ms: u32,
-    flags: u32,
-    packet: i32,
-    user: *mut c_void,
-    status: u8,
-    older_statuses: [u8; 2],
-    sense_written: u8,
-    host_status: u16,
-    driver_status: u16,
-    missing_bytes: i32,
-    duration_ms: u32,
-    info: u32,
-}
 
 /// Errs with [`io::ErrorKind::Unsupported`] if the device refuses the command.
 fn read(path: &DevicePath, action: u8, bytes: u16) -> io::Result<Vec<u8>> {
@@ -58,23 +24,10 @@ fn read(path: &DevicePath, action: u8, bytes: u16) -> io::Result<Vec<u8>> {
     let command = [PERSISTENT_RESERVE_IN, action, 0, 0, 0, 0, 0, high, low, 0];
     let mut data = vec![0_u8; bytes.into()];
     for _ in 0..TRIES {
-        let mut request = Request {
-            interface: b'S'.into(),
-            direction: FROM_DEVICE,
-            command_bytes: command.len() as u8,
-            data_bytes: bytes.into(),
-            data: data.as_mut_ptr().cast(),
-            command: command.as_ptr(),
-            timeout_ms: TIMEOUT_MS,
-            // SAFETY: every field is a number or a pointer.
-            ..unsafe { std::mem::zeroed() }
-        };
-        // SAFETY: the command and the data have the lengths that the request names, and outlive the call.
-        unsafe { ioctl(&device, Updater::<SG_IO, Request>::new(&mut request)) }?;
-        match (request.host_status, request.status) {
-            (0, 0) => return Ok(data),
-            (_, CHECK_CONDITION) => {}
-            (host, status) => return Err(io::Error::other(format!("no answer (status {host:#x}, {status:#x})"))),
+        match scsi::send(&device, &command, Direction::FromDevice, &mut data)? {
+            GOOD => return Ok(data),
+            CHECK_CONDITION => {}
+            status => return Err(io::Error::other(format!("no answer (status {status:#x})"))),
         }
     }
     Err(io::ErrorKind::Unsupported.into())

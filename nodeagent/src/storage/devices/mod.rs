@@ -121,6 +121,9 @@ pub struct Opened {
     /// The number under which the log has granted a volume on a LUN; 0 on other kinds.
     #[serde(default)]
     pub ticket: u64,
+    /// The end of the device that the file system need not fill. Its journal may hold a growth into that.
+    #[serde(default)]
+    pub spare_bytes: u64,
 }
 
 pub(super) struct Devices {

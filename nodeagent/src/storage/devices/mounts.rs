@@ -555,7 +555,7 @@ fn mount_device(mount: &Path, note: &mut Note, access: Access, progress: &Progre
         layer::drop_flushes(layer).step("set the write cache of its device")?;
     }
     let device = note.mounted();
-    let (file, bytes) = (fence::read(device)?, size_of(device));
+    let (file, bytes) = (fence::read(device)?, size_of(device).saturating_sub(note.opened.spare_bytes));
     // On a LUN a new volume has the blocks of earlier ones, so its engine has formatted it.
     let began_as_zeros = !note.storage.kind.is_san();
     let superblock = Superblock::find(&file)?;
@@ -587,10 +587,13 @@ fn mount_device(mount: &Path, note: &mut Note, access: Access, progress: &Progre
         // A copy writes data through, but not the ranges that it is told to zero.
         ext4::tune(device, "extent_max_zeroout_kb", 0).step("set up its file system")?;
     }
-    growth.map(|blocks| ext4::grow(&tree, blocks)).transpose().step("grow its file system")?;
+    // The journal may have held a growth, which the mount has completed.
+    let blocks = if is_read_only { 0 } else { Superblock::read(&file).step("read its superblock")?.blocks };
+    let growth = growth.filter(|wanted| *wanted > blocks);
+    growth.map(|wanted| ext4::grow(&tree, wanted)).transpose().step("grow its file system")?;
     let point = mount.join("mount");
     make_folder(&point, 0o700)?;
     move_mount(&tree, "", CWD, &point, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH).step("mount it")?;
-    note.bytes = bytes;
+    note.bytes = bytes.max(blocks * BLOCK_BYTES);
     Ok(())
 }

@@ -60,9 +60,9 @@ pub struct JobPlan {
     keep: Vec<u64>,
     /// Whether volumes on this storage are images.
     images: bool,
-    /// The container has the privileges of a system, so its volume may be an image on any storage.
-    #[serde(default)]
-    is_system: bool,
+    /// The volume may be an image all the same: it is that of a system, or on NFS.
+    #[serde(default, rename = "is_system")]
+    may_be_image: bool,
     /// The places of the templates and of the source of a clone, where `storage` is a volume that has nothing else.
     #[serde(default)]
     templates: Option<PathBuf>,
@@ -193,7 +193,7 @@ impl JobPlan {
             operation,
             keep,
             images,
-            is_system: spec.is_system,
+            may_be_image: spec.is_system || folder.is_on_nfs(),
             templates: None,
             source: None,
             keeps_as: job.keeps_as.map(|epoch| epoch.0),
@@ -338,7 +338,7 @@ impl JobPlan {
     fn fits(&self, area: &Path, archive: &Path) -> Result<(), AreaError> {
         let (folder, image) = ("kind directory or local", "kind loop");
         let path = archive.to_owned();
-        if !self.images && !self.is_system && image_of(area).exists() {
+        if !self.images && !self.may_be_image && image_of(area).exists() {
             return Err(AreaError::OtherKind { path, from: image, to: folder });
         }
         let own = area.join(OWN);
@@ -758,7 +758,7 @@ mod tests {
                 operation,
                 keep: keep.to_vec(),
                 images: self.images,
-                is_system: false,
+                may_be_image: false,
                 keeps_as: self.keeps_as,
                 room: self.room.clone(),
             }

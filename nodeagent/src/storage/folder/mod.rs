@@ -36,7 +36,7 @@ use super::{Health, OWN, StorageDriver, Storages, VolumeSpec, backup};
 use crate::host::error::Step as _;
 use crate::host::files::make_folder;
 
-/// Size of the image that a system gets without asking for one.
+/// Size of the image that a container gets without asking for one.
 const USUAL_BYTES: u64 = 10 << 30;
 /// File systems with idmapped mounts and overlays, as statfs(2) numbers them: ext4, XFS, Btrfs, tmpfs, ZFS, F2FS,
 /// bcachefs.
@@ -56,7 +56,8 @@ pub(super) struct Folder {
 /// Which volumes are image files.
 #[derive(Clone, Copy)]
 pub(super) enum Images {
-    /// Those of systems whose files could not be shown as those of their own users otherwise, as on NFS.
+    /// New ones on NFS, where only images refuse late writes, and those of systems whose files could not be shown as those of
+    /// their own users otherwise.
     WhereNeeded,
     Always {
         bytes: u64,
@@ -89,6 +90,11 @@ impl Folder {
         }
         let (image, look) = (sized(USUAL_BYTES), format!("check {}", area.display()));
         if image.file.try_exists().step(&look)? {
+            return if spec.is_unmounted { Err(StorageError::ImageNeedsRuntime) } else { Ok(Some(image)) };
+        }
+        let may_be_new = spec.access.may_create() && !spec.is_unmounted && self.is_on_nfs();
+        if may_be_new && !presence::has_files(area).step(&look)? {
+            image::possible().step("on NFS a volume is an image, which this node cannot mount")?;
             return Ok(Some(image));
         }
         if !spec.is_system || SHIFTING.contains(&(rustix::fs::statfs(area).step(&look)?.f_type as u32)) {
@@ -117,6 +123,10 @@ impl Folder {
         Ok(Some(Image { protected, ..Image::plain(file, bytes) }))
     }
 
+    fn is_on_nfs(&self) -> bool {
+        self.is_shared && guard::nfs::is_nfs(self.layout.path())
+    }
+
     fn writes_to_files(&self) -> Writes {
         if self.is_shared { Writes::Unfenced } else { Writes::Local }
     }
@@ -125,17 +135,17 @@ impl Folder {
     fn fenced(&self, image: Image, epoch: Epoch, claimed: &Path) -> Result<(Image, Writes)> {
         let is_full =
             |error: &io::Error| matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-        let writes = match self.is_shared.then(|| self.storages.late_writes.of(self.layout.path())) {
-            None => Writes::Local,
-            // A container that has run before must still start there.
-            Some(Err(error)) if is_full(&error) => Writes::Unfenced,
+        let (is_fenced, writes) = match self.is_shared.then(|| self.storages.late_writes.of(self.layout.path())) {
+            None => (false, Writes::Local),
+            // A container that has run before must still start there. The cluster goes by the tests of the other nodes, so
+            // this one sets the fence up without relying on it.
+            Some(Err(error)) if is_full(&error) => (self.is_on_nfs(), Writes::Unfenced),
             Some(probed) => match probed.step(format_args!("probe storage {} for late writes", self.name))? {
-                LateWrites::Refused => Writes::Fenced,
-                _ => Writes::Unfenced,
+                LateWrites::Refused => (true, Writes::Fenced),
+                _ => (false, Writes::Unfenced),
             },
         };
-        let image = Image { epoch, claimed: claimed.to_owned(), is_fenced: writes == Writes::Fenced, ..image };
-        Ok((image, writes))
+        Ok((Image { epoch, claimed: claimed.to_owned(), is_fenced, ..image }, writes))
     }
 
     /// Returns the image file of a shared disk, which is claimed as the volumes of containers are.
@@ -279,7 +289,11 @@ impl StorageDriver for Folder {
     }
 
     fn list(&self, containers: &[u64]) -> Result<Vec<AreaFound>> {
-        Ok(orphans::survey(self, orphans::entries(self)?, containers))
+        let found = orphans::entries(self)?;
+        if containers.is_empty() {
+            orphans::finish_removals(&found);
+        }
+        Ok(orphans::survey(self, found, containers))
     }
 
     fn remove(&self, containers: &[u64]) -> Result<Vec<AreaFound>> {

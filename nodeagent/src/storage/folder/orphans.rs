@@ -71,6 +71,11 @@ pub(super) fn discard(folder: &Folder, found: &Places, containers: &[u64]) -> Ve
     discarded
 }
 
+/// Removes the files whose removal was cut off. Those of a container that still exists are in no list of leftovers.
+pub(super) fn finish_removals(found: &Places) {
+    remove(found.values().flatten().filter(|place| is_leaving(place)).cloned().collect());
+}
+
 /// Returns the file which says that the move `run` has written `area`.
 pub(super) fn mark_of_move(area: &Path, run: u64) -> PathBuf {
     area.join(OWN).join(format!("{MOVING}{run}"))
@@ -81,7 +86,9 @@ pub(super) fn undo_move(folder: &Folder, container: ContainerId, run: u64, kept:
     let is_gathered = |place: &Path| place.extension().is_some_and(|end| end.to_string_lossy().starts_with(MOVING));
     let is_ours = |place: &PathBuf| is_ours(std::slice::from_ref(place), container.0, folder);
     let mut places = entries(folder)?.remove(&container.0).unwrap_or_default();
-    places.retain(|place| Some(place.as_path()) != kept && (is_gathered(place) || mark_of_move(place, run).exists()));
+    places.retain(|place| {
+        Some(place.as_path()) != kept && (is_gathered(place) || is_leaving(place) || mark_of_move(place, run).exists())
+    });
     places.retain(|place| !matches!(is_ours(place), Err(StorageError::OtherCluster { .. })));
     let mut gone = Vec::new();
     take_away(&places, &mut gone).map(|()| remove(gone))

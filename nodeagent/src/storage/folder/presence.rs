@@ -51,21 +51,26 @@ impl Folder {
                 return Ok(Some(area.clone()));
             }
             let image = layout::image_of(&area);
-            let lacks_image = !spec.is_unmounted && !image.try_exists()? && self.had_image(&area, has_data)?;
+            let lacks_image = !spec.is_unmounted && !image.try_exists()? && self.had_image(&area)?;
             io::Result::Ok(lacks_image.then_some(image))
         };
         Ok(look().step(format_args!("check {}", area.display()))?)
     }
 
     /// Whether the files of the used volume `area` must have been in an image.
-    fn had_image(&self, area: &Path, has_data: bool) -> io::Result<bool> {
+    fn had_image(&self, area: &Path) -> io::Result<bool> {
         if matches!(self.images, Images::Always { .. }) {
             return Ok(true);
         }
         let may_need_image = !SHIFTING.contains(&(rustix::fs::statfs(area)?.f_type as u32));
-        let has_changes = Volume::of_folder(area).changes().iter().any(|changes| changes.exists());
-        Ok(may_need_image && !has_data && !has_changes)
+        Ok(may_need_image && !has_files(area)?)
     }
+}
+
+/// Whether a container has files in `area` outside an image.
+pub(super) fn has_files(area: &Path) -> io::Result<bool> {
+    let has_data = names(area)?.iter().any(|name| name != OWN);
+    Ok(has_data || Volume::of_folder(area).changes().iter().any(|changes| changes.exists()))
 }
 
 /// Keeps `area` from passing for the volume whose place it holds.

@@ -108,6 +108,10 @@ impl Volume {
         Ok(self.log())
     }
 
+    pub fn has_image(&self) -> bool {
+        self.image.is_some()
+    }
+
     /// Returns the folders with the container's changes to its templates, as far as they can be read without a mount.
     pub fn changes(&self) -> [PathBuf; 2] {
         [UPPER, COPY].map(|name| self.notes().join(name))

@@ -121,14 +121,25 @@ pub fn proposal(request: impl Mutation, state: &State) -> Result<(RequestId, Com
 
 /// Returns the command that admits a node. `secret` is the hash of its secret.
 pub fn join_node(request: v1::JoinRequest, secret: SecretHash) -> Result<Command> {
-    let v1::JoinRequest { request_id: _, name: called, role, labels, failure_domain } = request;
+    let v1::JoinRequest { request_id: _, name: called, role, labels, failure_domain, never_paused } = request;
     Ok(Command::JoinNode {
         name: name("name", &called)?,
         role: unset_or::<v1::NodeRole, _>("role", role, Role::Active)?,
         labels,
         failure_domain: failure_domain.into(),
         secret,
+        is_never_paused: never_paused,
     })
+}
+
+fn confirm_never_paused(asked: &v1::ConfirmNeverPausedRequest, state: &State) -> Result<Command> {
+    if asked.all != asked.nodes.is_empty() {
+        return Err(ConvertError::invalid("nodes", "name some nodes, or set `all` instead"));
+    }
+    let named = asked.nodes.iter().map(|it| Ok(node(state, "nodes", it)?.id));
+    let all = state.nodes().filter(|_| asked.all).map(|it| Ok(it.id));
+    let nodes: std::collections::BTreeSet<_> = named.chain(all).collect::<Result<_>>()?;
+    Ok(Command::SetNeverPaused { nodes: nodes.into_iter().collect(), is_never_paused: !asked.revoke })
 }
 
 /// Returns the command that admits a member. `secret` is the hash of its secret.
@@ -316,6 +327,7 @@ mutations! {
         node: node(state, "node", &said.node)?.id,
         role: choice::<v1::NodeRole, _>("role", said.role)?,
     });
+    ConfirmNeverPausedRequest, said, state => confirm_never_paused(&said, state);
     CordonRequest, said, state => intent(state, &said.node, IntentOrder::Cordon);
     UncordonRequest, said, state => intent(state, &said.node, IntentOrder::Uncordon);
     DrainRequest, said, state => planned_work::drain(&said, state);
@@ -442,8 +454,9 @@ mutations! {
         templates::register(template).map_err(|error| error.under("template"))
     };
     SetCatalogueRequest, said, _state => Ok(super::catalogue_and_folders::set_catalogue(&said.url));
-    RegisterFolderRequest "folder", said, _state => {
-        super::catalogue_and_folders::register_folder(required("folder", said.folder)?).map_err(|error| error.under("folder"))
+    UpdateFolderRequest, said, _state => super::catalogue_and_folders::update_folder(said);
+    RegisterFolderRequest "folder", said, state => {
+        super::catalogue_and_folders::register_folder(required("folder", said.folder)?, state).map_err(|error| error.under("folder"))
     };
     RemoveFolderRequest, said, _state => Ok(Command::Externals(cluster::ExternalsCommand::RemoveFolder { name: name("folder", &said.folder)? }));
     RemoveTemplateRequest, said, state => templates::remove(&said, state);

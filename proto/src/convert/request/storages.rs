@@ -93,6 +93,8 @@ fn settings_of(given: v1::StorageSettings) -> Result<StorageSettings> {
         refuses_hazards: false,
         encrypts: given.encrypt,
         networks: given.networks.map(subnets).transpose()?,
+        aborts_writes: given.array_aborts_writes,
+        accepts_late_writes: given.accept_late_writes,
     })
 }
 
@@ -162,7 +164,8 @@ fn own_path(field: &str, path: &str) -> Result<Arc<str>> {
 pub(super) fn move_to(asked: &v1::MoveToStorageRequest, state: &State) -> Result<Command> {
     let (container, storage) =
         (super::container(state, "container", &asked.container)?, super::storage(state, "storage", &asked.storage)?);
-    let has_size = storage.kind.has_sizes() || container.spec.privileges == Privileges::System;
+    let has_size =
+        cluster::query::late_writes::gives_images(state, storage) || container.spec.privileges == Privileges::System;
     let disk_bytes = or(asked.disk_bytes, if has_size { container.spec.disk_bytes } else { 0 });
     let on = |node| StorageMove {
         container: container.id,

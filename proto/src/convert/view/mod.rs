@@ -74,10 +74,11 @@ pub fn node(state: &State, node: &Node, sight: Sight) -> v1::Node {
         role: role.into(),
         intent: intent.into(),
         health: health(&node.health, &sight).into(),
-        fencing_class: fencing_class(node.class()).into(),
-        fencing_class_reason: facts.map_or_else(String::new, |facts| facts.class_reason.to_string()),
+        fencing_class: fencing_class(state.fencing_class(node)).into(),
+        fencing_class_reason: state.class_reason(node).to_string(),
+        never_paused: node.is_never_paused,
         fencing_cause,
-        awaits_operator: awaits_operator(node)
+        awaits_operator: awaits_operator(state, node)
             .or_else(|| Some(kept_containers(state, node)?.to_string()))
             .unwrap_or_default(),
         awaited_incarnation: state.awaited(node.id).max().map_or(0, |awaited| awaited.0),
@@ -108,8 +109,8 @@ pub fn node(state: &State, node: &Node, sight: Sight) -> v1::Node {
 }
 
 /// Returns why the fencing of `node` needs an operator, and what to do; `None` if it ends by itself.
-pub fn awaits_operator(node: &Node) -> Option<String> {
-    node.awaits_operator().then(|| {
+pub fn awaits_operator(state: &State, node: &Node) -> Option<String> {
+    state.awaits_operator(node).then(|| {
         if node.may_serve_elsewhere() {
             let name = &node.name;
             return format!(
@@ -117,22 +118,24 @@ pub fn awaits_operator(node: &Node) -> Option<String> {
                  rebooted, run `quoratectl node confirm-down {name} --i-verified --reason \"…\"`, and `quorate-agent cross-over` on it before it is used again"
             );
         }
-        let facts = node.facts.as_deref();
-        let why = facts.map_or_else(String::new, |facts| format!(" ({})", facts.class_reason));
-        format!("class {}{why}: waiting proves nothing; {}", node.class(), cluster::event::confirm_down(&node.name))
+        let (class, why) = (state.fencing_class(node), state.class_reason(node));
+        format!("class {class} ({why}): waiting proves nothing; {}", cluster::event::confirm_down(&node.name))
     })
 }
 
-/// Returns what to do about containers that a fenced incarnation of `node` may have kept running; `None` if there are
-/// none.
+/// Returns what to do about containers that a fenced incarnation of `node` may have kept running, or whose late writes
+/// it may still send; `None` if there are none.
 pub fn kept_containers(state: &State, node: &Node) -> Option<cluster::AlarmText> {
     let (name, awaited) = (&node.name, state.awaited(node.id).max()?.0);
-    Some(cluster::AlarmText::new(format!("containers with `on_quorum_loss: keep` may still run on {name}")).then(
-        format!(
-            "when the machine is certainly off, or has been \
+    let mut held = state.claims(node.id).filter_map(|(container, _)| container.assignment());
+    let fault = match held.any(|it| matches!(it.order, Order::AwaitingReceipt { .. }) && !it.may_write_late()) {
+        true => format!("containers with `on_quorum_loss: keep` may still run on {name}"),
+        false => format!("containers of {name} wait, because nothing would refuse their late writes"),
+    };
+    Some(cluster::AlarmText::new(fault).then(format!(
+        "when the machine is certainly off, or has been \
          rebooted since, run `quoratectl node confirm-down {name} --incarnation {awaited} --i-verified --reason \"…\"`"
-        ),
-    ))
+    )))
 }
 
 fn health(health: &Health, sight: &Sight) -> v1::NodeHealth {
@@ -285,12 +288,16 @@ fn state_of(
     let target = |target: NodeId| format!("to {}", state.node_name(target));
     let own = status.filter(|status| status.epoch == held.epoch);
     match (&held.order, node.map(|node| &node.health)) {
+        (Order::AwaitingReceipt { since }, _) if held.may_write_late() => {
+            let text = "its node may still send late writes; proof that the machine is off is needed";
+            (Shown::Recovering, *since, text.to_owned())
+        }
         (Order::AwaitingReceipt { since }, _) => {
             (Shown::Recovering, *since, "it may still run there; proof that the machine is off is needed".to_owned())
         }
         (_, Some(Health::Fencing { begun, cause, .. })) => {
             let awaited = node
-                .and_then(|node| awaits_operator(node))
+                .and_then(|node| awaits_operator(state, node))
                 .map_or_else(String::new, |why| format!("; this waits for an operator, {why}"));
             (Shown::Recovering, *begun, format!("its node is being fenced: {cause}{awaited}"))
         }
@@ -412,17 +419,20 @@ pub fn why(state: &State, of: &Container, suspect: impl Fn(NodeId) -> bool) -> v
             "the cluster was recovered, and no container is placed before {} has registered or is confirmed to be off",
             node.name
         ));
-        lines.extend(awaits_operator(node));
+        lines.extend(awaits_operator(state, node));
     }
     if let Some(held) = of.assignment().filter(|held| matches!(held.order, Order::AwaitingReceipt { .. })) {
         lines.extend(state.node(held.node).and_then(|node| kept_containers(state, node)).map(|text| text.to_string()));
     }
-    let weak = |node: &&std::sync::Arc<Node>| !node.class().lease_proves_end() && !node.awaits_operator();
-    if let Some(node) = of.assignment().and_then(|held| state.node(held.node)).filter(weak)
-        && let Some(facts) = &node.facts
-    {
-        let (name, class, why) = (&node.name, node.class(), &facts.class_reason);
+    let weak =
+        |node: &&std::sync::Arc<Node>| !state.fencing_class(node).lease_proves_end() && !state.awaits_operator(node);
+    if let Some(node) = of.assignment().and_then(|held| state.node(held.node)).filter(weak) {
+        let (name, class, why) = (&node.name, state.fencing_class(node), state.class_reason(node));
         lines.push(format!("{name} is fencing class {class} ({why}): if it is lost, this waits for an operator"));
+    }
+    if let Some(exposure) = cluster::query::late_writes::exposure(state, of) {
+        let (cause, remedy) = (exposure.cause(), exposure.remedy());
+        lines.push(format!("{cause}, so a failover needs a proof that its node is off; {remedy}"));
     }
     lines.extend(failures::pauses(state, of));
     lines.extend(storages::loss(state, of));

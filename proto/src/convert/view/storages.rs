@@ -61,10 +61,8 @@ fn machine(node: &Node, found: &Machine) -> v1::Machine {
         CgroupMode::Hybrid => v1::CgroupMode::Hybrid,
         CgroupMode::V2 => v1::CgroupMode::V2,
     };
-    let by_time = node.class() == FencingClass::F1 && !hypervisor.is_empty();
-    let caution = format!(
-        "class F1 holds while {hypervisor} never pauses this machine: a paused machine cannot stop its containers in time"
-    );
+    let by_time = node.reported_class() == FencingClass::F1 && node.is_never_paused && !hypervisor.is_empty();
+    let caution = format!("class F1 rests on an admin's word that {hypervisor} never pauses this machine");
     v1::Machine {
         total: Some(v1::Resources { cpu_millis: total.cpu_millis, memory_bytes: total.memory_bytes }),
         disk_bytes: *disk_bytes,
@@ -209,6 +207,8 @@ pub fn storage(state: &State, storage: &Storage) -> v1::Storage {
         replace_after_ms: settings.replace_after.map(millis),
         allow_overcommit: settings.allows_overcommit,
         encrypt: settings.encrypts,
+        array_aborts_writes: settings.aborts_writes,
+        accept_late_writes: settings.accepts_late_writes,
         networks: (settings.networks.as_ref())
             .map(|subnets| v1::MirrorNetworks { subnets: subnets.iter().map(ToString::to_string).collect() }),
     };

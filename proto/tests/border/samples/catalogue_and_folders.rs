@@ -9,7 +9,13 @@ use super::{bare_spec, map, name};
 const MAC: HardwareAddress = HardwareAddress([2, 3, 4, 5, 6, 7]);
 
 pub fn folder() -> Folder {
-    Folder { name: name("media"), path: "/mnt/nas/media".into(), mount_point: "/mnt/nas".into(), read_only: true }
+    Folder {
+        name: name("media"),
+        path: "/mnt/nas/media".into(),
+        mount_point: "/mnt/nas".into(),
+        read_only: true,
+        accepts_late_writes: false,
+    }
 }
 
 pub fn commands() -> Vec<Command> {

@@ -12,6 +12,7 @@ mod shutdown;
 pub mod oidc;
 mod site;
 mod repairs;
+mod fences;
 pub mod catalogue_and_folders;
 pub mod volumes;
 pub mod disks;
@@ -279,6 +280,7 @@ pub fn commands() -> Vec<(String, Command)> {
         (
             "join_node",
             vec![Command::JoinNode {
+                is_never_paused: false,
                 name: name("node-3"),
                 role: Role::Standby,
                 labels: map(&[("rack", "7"), ("disk", "ssd")]),
@@ -419,6 +421,7 @@ pub fn commands() -> Vec<(String, Command)> {
         ("move_in", vec![catalogue_and_folders::move_in(node)]),
         ("power", shutdown::commands(node, container)),
         ("repair", repairs::commands(node, container)),
+        ("set_never_paused", fences::commands(node, container)),
         ("network", [catalogue_and_folders::interfaces(node, container), site::networks(node, container)].concat()),
         ("site_change", site::commands()),
         ("oidc", oidc::commands()),
@@ -562,6 +565,7 @@ fn entrants() -> [JoinRequest; 2] {
         labels: map(&[("disk", "ssd")]),
         failure_domain: "rack-1".into(),
         secret: SecretHash(4),
+        is_never_paused: None,
     };
     let both = JoinRequest { token: SecretHash(5), name: name("m2"), member: Some(member), node: Some(node) };
     [both.clone(), JoinRequest { member: None, ..both }]

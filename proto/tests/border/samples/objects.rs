@@ -126,6 +126,7 @@ fn nodes() -> Vec<Node> {
         joined: Revision(2),
         registered_by: RegisteredBy::default(),
         work: PlannedWork::default(),
+        is_never_paused: false,
     };
     healths.into_iter().enumerate().map(node).collect()
 }

@@ -9,7 +9,15 @@ use cluster::*;
 use super::name;
 
 fn view() -> LunNode {
-    LunNode { node: NodeId(2), initiator: "iqn.a".into(), is_foreign: true, extents: 9, paths: 4, paths_up: 3 }
+    LunNode {
+        node: NodeId(2),
+        initiator: "iqn.a".into(),
+        is_foreign: true,
+        extents: 9,
+        paths: 4,
+        paths_up: 3,
+        is_lio: false,
+    }
 }
 
 pub fn report() -> Arc<LunReport> {
@@ -83,5 +91,7 @@ pub fn order() -> LunOrder {
         free_extents: 6,
         grants: vec![grant],
         delays: vec![GrantDelay { volume, waits_for: "a key".into() }],
+        outlasts_lease: false,
+        trusts_preempts: false,
     }
 }

@@ -53,6 +53,8 @@ pub struct Label {
 pub struct Lun {
     pub keys: [[Option<u64>; PATHS]; NODES],
     pub is_reserved: bool,
+    /// A preempt that it answers has aborted the writes of that key. Linux's own target answers without that.
+    pub aborts_writes: bool,
     pub stalled: Vec<Stalled>,
     pub labels: BTreeMap<u32, Label>,
     /// The ticket of the last mount of each extent.

@@ -5,7 +5,7 @@ use cluster::{Moment, Span};
 use decide::san::{Array, Registrations};
 
 use super::array::{Kernel, PATHS};
-use super::{FAULTS, TICK_MS, World};
+use super::{FAULTS, LEASE, TICK_MS, World};
 
 pub struct Commands<'w> {
     pub world: &'w mut World,
@@ -53,6 +53,11 @@ impl Commands<'_> {
 impl Array for Commands<'_> {
     fn now(&self) -> Moment {
         Moment(0) + Span::millis(self.world.tick * TICK_MS)
+    }
+
+    fn lease_end(&self) -> Option<Moment> {
+        let last_renewal = self.world.agents[self.node].silent_since.unwrap_or(self.world.tick);
+        Some(Moment(0) + Span::millis((last_renewal + LEASE) * TICK_MS))
     }
 
     fn gate(&mut self) -> Option<Option<u64>> {
@@ -135,8 +140,9 @@ impl Array for Commands<'_> {
         let (is_answered, lun) = (!self.loses_answer(), &mut self.world.lun);
         let keys = lun.keys;
         lun.remove_key(victim);
-        // The array aborts the writes of the paths that have the key now.
-        lun.stalled.retain(|it| !is_answered || keys[it.node][it.path] != Some(victim));
+        // At best the array aborts the writes of the paths that have the key now.
+        let aborts = is_answered && lun.aborts_writes;
+        lun.stalled.retain(|it| !aborts || keys[it.node][it.path] != Some(victim));
         self.world.note(self.node, || format!("preempts {victim:#x}; answered: {is_answered}"));
         is_answered
     }

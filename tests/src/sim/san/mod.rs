@@ -16,7 +16,7 @@ use cluster::command::SanCommand;
 use cluster::query::volumes::san;
 use cluster::{
     Command, Desired, Epoch, Generation, Incarnation, LabelledVolume, LogsRead, LunNode, LunReport, Span, State,
-    StorageFinding, StorageKind, Survey, TunnelReport, VolumeId,
+    StorageFinding, StorageKind, StorageSettings, Survey, TunnelReport, VolumeId,
 };
 use decide::san::{Keeper, Uses};
 
@@ -98,6 +98,12 @@ pub fn run(seed: u64, is_traced: bool) -> Verdict {
         reports,
         broken,
     };
+    if world.chance.one_in(2) {
+        world.lun.aborts_writes = true;
+        let settings = StorageSettings { aborts_writes: Some(true), ..StorageSettings::default() };
+        let trust = Command::ConfigureStorage { name: name(STORAGE), kind: None, settings };
+        world.log.commit(trust).expect("the array is not LIO");
+    }
     world.create_container();
     while world.broken.is_none() && (world.tick < FAULTS || world.trouble().is_some()) {
         world.advance();

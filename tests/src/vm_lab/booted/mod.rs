@@ -119,10 +119,10 @@ impl Booted {
 
     /// Makes a cluster with its storage, the network `lan` and the template `records`.
     pub fn form_cluster(&self, third: Third) {
-        let token = join_token(&self.machines[0].run("quoratectl cluster init"));
+        let token = join_token(&self.machines[0].run(&format!("{NEVER_PAUSED} quoratectl cluster init")));
         for machine in &self.machines[1..] {
             let only = if machine.name == "m3" && third == Third::Witness { "--only member" } else { "" };
-            machine.run(&format!("quoratectl join {token} {only}"));
+            machine.run(&format!("{NEVER_PAUSED} quoratectl join {token} {only}"));
         }
         let place = if self.array.is_some() { format!("--device {}", san::LUN) } else { format!("--mirror {MIRROR}") };
         let storage = self.ctl(&format!("storage add {} {place} --size 128MiB", self.storage()));
@@ -337,6 +337,9 @@ impl Drop for Booted {
         self.save_logs();
     }
 }
+
+/// The answer to the question of `cluster init` and `join`. Unlike the option, released programs ignore it.
+pub const NEVER_PAUSED: &str = "QUORATE_NEVER_PAUSED=yes";
 
 /// Returns the token in the output of `cluster init` or `cluster join-token`.
 #[track_caller]

@@ -38,6 +38,7 @@ fn join_request(called: &str, number: u128, votes: bool) -> Command {
             labels: Default::default(),
             failure_domain: "".into(),
             secret: SecretHash(number + 1_000),
+            is_never_paused: None,
         }),
     }))
 }

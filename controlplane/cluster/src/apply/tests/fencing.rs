@@ -98,17 +98,17 @@ fn class_that_changes_while_a_node_serves_is_said_and_counts() {
     story.done(note(FencingClass::F0, "an end overran"));
     story.done(note(FencingClass::F0, "an end overran; 1 of 3"));
     assert_eq!(said_of_classes(&story, from).len(), 1, "{:?}", said_of_classes(&story, from));
-    assert_eq!(story.state.node(node).unwrap().class(), FencingClass::F0);
+    assert_eq!(story.state.node(node).unwrap().reported_class(), FencingClass::F0);
     story.done(note(FencingClass::F1, "shown again"));
     assert_eq!(said_of_classes(&story, from)[1], "node-1 is fencing class F1: shown again");
 
     // While the node is being fenced its class may only fall, and then the end of its lease proves nothing.
     story.begin_fencing(node, FenceCause::Silence).unwrap();
-    assert!(!story.state.node(node).unwrap().awaits_operator());
+    assert!(!story.state.awaits_operator(story.state.node(node).unwrap()));
     assert!(matches!(story.refused(note(FencingClass::F1, "all well")), Rejected::WrongState { .. }));
     story.done(note(FencingClass::F0, "its end hangs"));
     assert!(matches!(story.record_fenced(node, lease_over()), Err(Rejected::NotProof { .. })));
-    assert!(story.state.node(node).unwrap().awaits_operator());
+    assert!(story.state.awaits_operator(story.state.node(node).unwrap()));
     let said = said_of_classes(&story, from);
     assert!(said[3].contains("needs an operator (its end hangs)") && said[3].contains("confirm-down"), "{said:?}");
     assert!(matches!(story.refused(note(FencingClass::F1, "all well")), Rejected::WrongState { .. }));

@@ -18,6 +18,8 @@ mod inventory;
 mod networks;
 mod site;
 mod pauses;
+mod hypervisors;
+mod late_writes;
 mod random;
 mod jobs;
 mod replaced;

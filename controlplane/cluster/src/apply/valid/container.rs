@@ -315,10 +315,12 @@ fn disk(state: &State, spec: &ContainerSpec) -> Result<(), Rejected> {
     if spec.disk_bytes == 0 {
         return Ok(());
     }
-    let kind = state.storage(&spec.storage).map(|storage| &storage.kind);
+    let storage = state.storage(&spec.storage);
     // A system gets an image on other storages too, where their file system cannot hold its files.
-    let kind = kind.filter(|_| spec.privileges == Privileges::Program);
-    if let Some(kind) = kind.filter(|kind| !kind.has_sizes()) {
+    let storage = storage.filter(|_| spec.privileges == Privileges::Program);
+    if let Some(crate::Storage { kind, .. }) =
+        storage.filter(|it| !crate::query::late_writes::gives_images(state, it)).map(|it| &**it)
+    {
         let problem = reworded!("storage {} is of kind {}, which cannot limit volumes; use loop, mirror, rbd or san", was "storage {} is of kind {}, which gives areas no size; loop, mirror and rbd do",
             spec.storage,
             kind.word()

@@ -66,6 +66,7 @@ pub(in crate::apply) fn report(report: &NodeReport) -> Result<(), Rejected> {
         test_frames,
         addresses_missing,
         tunnel,
+        images,
     } = report;
     tunnel_report(tunnel)?;
     if test_frames.len() > networks.len() {
@@ -73,6 +74,9 @@ pub(in crate::apply) fn report(report: &NodeReport) -> Result<(), Rejected> {
     }
     if addresses_missing.len() > NodeReport::STARTS_MAX {
         return Err(invalid("report.addresses_missing", format!("at most {} are allowed", NodeReport::STARTS_MAX)));
+    }
+    if images.len() > NodeReport::IMAGES_MAX {
+        return Err(invalid("report.images", format!("at most {} are allowed", NodeReport::IMAGES_MAX)));
     }
     if stalls.len() > NodeReport::STALLS_MAX {
         return Err(invalid("report.stalls", format!("at most {} are allowed", NodeReport::STALLS_MAX)));

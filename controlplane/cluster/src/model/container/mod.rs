@@ -372,6 +372,11 @@ impl Placement {
 }
 
 impl Assignment {
+    /// Whether its processes have ended with the lease, and it waits only for a proof that no late writes can follow.
+    pub fn may_write_late(&self) -> bool {
+        matches!(self.order, Order::AwaitingReceipt { .. }) && self.on_quorum_loss != OnQuorumLoss::Keep
+    }
+
     /// Returns the node that reserves room for it during a handover.
     pub fn target(&self) -> Option<NodeId> {
         match self.order {

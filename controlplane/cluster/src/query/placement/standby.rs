@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use super::Rejection;
 use super::rules::PlacementRequest;
-use crate::model::container::{Assignment, Class, Container, Desired, OnQuorumLoss, Order};
+use crate::model::container::{Class, Container, Desired, OnQuorumLoss, Order};
 use crate::model::ids::{Name, NodeId, Revision};
 use crate::model::node::Node;
 use crate::query::groups::runs_on;
+use crate::query::late_writes::exposure;
 use crate::state::State;
 
 /// A container that could not fail over.
@@ -33,6 +34,7 @@ enum Obstacle {
 /// Returns those that were assigned `after` a revision, by id. `has_power_switch` tells whether the leader can switch a
 /// node off.
 pub fn without_standby(state: &State, after: Revision, has_power_switch: impl Fn(&Node) -> bool) -> Vec<NoStandby> {
+    let for_pauses = std::cell::LazyCell::new(|| state.remedy_for_pauses(&has_power_switch));
     let check = |container: &Arc<Container>| {
         let held = container.assignment().filter(|held| held.order == Order::Run && held.since > after)?;
         let found = |is_fault, reason| NoStandby { container: container.spec.name.clone(), is_fault, reason };
@@ -45,7 +47,7 @@ pub fn without_standby(state: &State, after: Revision, has_power_switch: impl Fn
         }
         let own = state.node(held.node)?;
         let by_definition = binding(state, container, own).map(|reason| (false, reason));
-        let unproven = || needs_person(state, held, own, has_power_switch(own)).map(|reason| (false, reason));
+        let unproven = || Some((false, needs_person(state, container, own, has_power_switch(own), &for_pauses)?));
         let (is_fault, reason) = by_definition.or_else(|| no_other_node(state, container, own.id)).or_else(unproven)?;
         Some(found(is_fault, reason))
     };
@@ -79,21 +81,31 @@ fn binding(state: &State, container: &Container, own: &Node) -> Option<String> {
     Some(format!("{cause}; if that is meant, give it the class best-effort"))
 }
 
-/// Returns why only a person could prove that the epoch `held` has ended.
-fn needs_person(state: &State, held: &Assignment, own: &Node, has_power_switch: bool) -> Option<String> {
+/// Returns why only a person could prove that the present epoch of `container` has ended.
+fn needs_person(
+    state: &State,
+    container: &Container,
+    own: &Node,
+    has_power_switch: bool,
+    remedy_for_pauses: &str,
+) -> Option<String> {
     let has_few_voters = state.membership().voters.len() < 3;
     let is_voter = state.members().any(|member| member.name == own.name && state.membership().votes(member.id));
     if has_few_voters && (is_voter || !has_power_switch) {
         Some("the cluster has fewer than three voters; add a member or a witness".to_owned())
     } else if has_power_switch {
         None
-    } else if !own.lease_proves_end() {
-        Some(format!("{} has fencing class {} and no power switch; see `quoratectl validate`", own.name, own.class()))
-    } else if held.on_quorum_loss == OnQuorumLoss::Keep {
+    } else if state.pausing_hypervisor(own).is_some() {
+        Some(format!("its node is a virtual machine, and a pause of that could run it twice; {remedy_for_pauses}"))
+    } else if !state.lease_proves_end(own) {
+        let class = state.fencing_class(own);
+        Some(format!("{} has fencing class {class} and no power switch; see `quoratectl validate`", own.name))
+    } else if container.assignment()?.on_quorum_loss == OnQuorumLoss::Keep {
         let remedy = "run `quoratectl container set NAME --on-quorum-loss stop --now`";
         Some(format!("it keeps running without a majority, and its node has no power switch; {remedy}"))
     } else {
-        None
+        let exposure = exposure(state, container)?;
+        Some(format!("{}, so it would wait for a proof that its node is off; {}", exposure.cause(), exposure.remedy()))
     }
 }
 

@@ -1,8 +1,9 @@
 //! Judges single machines: disk, storages, runtimes, ports, addresses, and connections between them.
 
 use super::{Check, Limits, Verdict, p99, precise};
-use crate::model::node::NodeFacts;
+use crate::model::node::Node;
 use crate::model::time::Span;
+use crate::state::State;
 
 /// Heartbeats are sent every 600 ms, and a lease ends 3 s after the last one that was answered.
 const ROUND_TRIP: Limits = Limits { warn: Span::millis(50), fail: Span::millis(200) };
@@ -68,16 +69,20 @@ pub fn storage(subject: &str, found: Result<Span, &str>) -> Check {
 }
 
 /// Judges whether containers of a node can be ended for certain.
-pub fn node_class(subject: &str, facts: &NodeFacts) -> Check {
-    let check = Check::new("fencing-class", subject, "F1 or better");
-    match facts.class.lease_proves_end() {
-        true => check.good(facts.class.to_string()),
-        false => check.bad(
-            Verdict::Warn,
-            format!("{}: {}", facts.class, facts.class_reason),
-            "if this node is lost, a person has to confirm that it is off; repair what is named, or set up a power switch",
-        ),
+pub fn node_class(state: &State, node: &Node) -> Check {
+    let (check, class) = (Check::new("fencing-class", node.name.as_str(), "F1 or better"), state.fencing_class(node));
+    if class.lease_proves_end() {
+        return check.good(class.to_string());
     }
+    let remedy = match state.pausing_hypervisor(node) {
+        Some(_) => state.remedy_for_pauses(|_| false),
+        None => "repair what is named, or set up a power switch".to_owned(),
+    };
+    check.bad(
+        Verdict::Warn,
+        format!("{class}: {}", state.class_reason(node)),
+        format!("if this node is lost, a person has to confirm that it is off; {remedy}"),
+    )
 }
 
 /// Judges the container runtimes of a machine: those that work, best first, and for the others why not.

@@ -7,15 +7,18 @@ use std::sync::Arc;
 use super::cluster_wide::named;
 use super::{Check, Verdict};
 use crate::model::alarm::AlarmText;
+use crate::model::container::Container;
 use crate::model::mirror::{Mirror, MirrorCopy};
 use crate::model::node::Node;
 use crate::model::report::{LateWrites, NfsMount, StorageFinding};
-use crate::model::storage::{Storage, StorageKind};
+use crate::model::san::Lun;
+use crate::model::storage::Storage;
 use crate::model::tunnel::TUNNEL_PORT;
+use crate::query::late_writes::{Exposure, exposure};
 use crate::query::volumes;
 use crate::state::State;
 
-const USE_A_POWER_SWITCH: &str = "keep it on another network than the heartbeats, and fence by a power switch";
+const USE_A_POWER_SWITCH: &str = "set up a power switch";
 
 /// Returns the checks of one storage, from the reports of the nodes that are up. A local storage has none.
 pub fn shared_storage(state: &State, storage: &Storage) -> Vec<Check> {
@@ -23,6 +26,9 @@ pub fn shared_storage(state: &State, storage: &Storage) -> Vec<Check> {
     let findings = up
         .filter_map(|node| Some((node.name.as_str(), state.node_report(node.id)?.report.storages.get(&storage.name)?)));
     let mut checks = judge(storage, &findings.collect::<Vec<_>>());
+    if storage.kind.shares_plain_files() {
+        checks.extend(plain_files(state, storage));
+    }
     if storage.kind.is_mirror() {
         checks.extend([copies(state, storage), encryption(state, storage)]);
         checks.extend(next_kernels(state, storage));
@@ -30,7 +36,31 @@ pub fn shared_storage(state: &State, storage: &Storage) -> Vec<Check> {
     if storage.kind.has_devices() {
         checks.extend(disks(state, storage));
     }
+    checks.extend(state.lun(&storage.name).into_iter().flat_map(|lun| array(state, lun)));
     checks
+}
+
+/// Says how long a failover waits for the array, and what LIO needs to keep its keys.
+fn array(state: &State, lun: &Lun) -> Vec<Check> {
+    let name = lun.storage.as_str();
+    let wait = "after the loss of a node its containers wait 60 s, because";
+    let measured = if volumes::san::trusts_preempts(state, lun) {
+        "a failover does not wait for the array: an admin has said that it aborts the writes of a lost node".to_owned()
+    } else if lun.is_lio() {
+        format!("{wait} {}", Lun::LIO_KEEPS_WRITES)
+    } else {
+        format!(
+            "{wait} the array may still carry out its writes; if its vendor confirms that PREEMPT AND ABORT ends them, \
+             run `quoratectl storage set {name} --array-aborts-writes on`"
+        )
+    };
+    let writes = Check::new("array-writes", name, "no write of a lost node follows a failover").good(measured);
+    let keys = Check::new("array-keys", name, "its keys outlast a restart").bad(
+        Verdict::Skipped,
+        "LIO keeps its keys through a restart only with two settings, which no node can see",
+        "give each initiator an ACL (generate_node_acls=0), and run `chattr +S` on the folder pr in LIO's dbroot",
+    );
+    [writes].into_iter().chain(lun.is_lio().then_some(keys)).collect()
 }
 
 /// Judges the room of a mirror or a pool, and whether its disks keep what is synced.
@@ -139,7 +169,8 @@ fn judge(storage: &Storage, findings: &[(&str, &StorageFinding)]) -> Vec<Check> 
         by_result.entry(finding.late_writes).or_default().push(node);
     }
     let is_mixed = by_result.len() > 1;
-    let mut checks: Vec<Check> = by_result.iter().map(|(it, nodes)| late_writes(name, *it, nodes, is_mixed)).collect();
+    let mut checks: Vec<Check> =
+        by_result.iter().map(|(it, nodes)| late_writes(storage, *it, nodes, is_mixed)).collect();
     let nodes_with = |holds: fn(&NfsMount) -> bool| {
         let nodes = findings.iter().filter(|(_, finding)| finding.nfs.as_ref().is_some_and(holds));
         Some(named(&nodes.map(|(node, _)| *node).collect::<Vec<_>>())).filter(|nodes| !nodes.is_empty())
@@ -154,18 +185,24 @@ fn judge(storage: &Storage, findings: &[(&str, &StorageFinding)]) -> Vec<Check> 
         let measured = format!("NFS 4.0 on {nodes} cannot decline delegations, so a failover may take 90 s longer");
         mount().bad(Verdict::Warn, measured, "mount it with vers=4.2")
     }));
-    if matches!(storage.kind, StorageKind::Directory { .. }) && nodes_with(|_| true).is_some() {
-        let measured = "programs keep plain files on NFS, which late writes can damage; after a failover they wait 90 s \
-                        or more for the locks and delegations of the lost node";
-        let remedy = "run programs on a storage that was added with --loop; systems get images on both kinds";
-        checks.push(Check::new("plain-files", name, "images on NFS").bad(Verdict::Warn, measured, remedy));
-    }
     checks
 }
 
+/// Names the running containers that have plain files on NFS.
+fn plain_files(state: &State, storage: &Storage) -> Option<Check> {
+    let is_plain = |it: &&Arc<Container>| exposure(state, it) == Some(Exposure::PlainFiles(storage.name.clone()));
+    let running = state.containers().filter(|it| it.spec.storage == storage.name).filter(is_plain);
+    let names: Vec<&str> = running.map(|it| it.spec.name.as_str()).collect();
+    let measured = format!("late writes can damage the plain files of {}, so their failover waits", named(&names));
+    let remedy = Exposure::PlainFiles(storage.name.clone()).remedy();
+    let check = Check::new("plain-files", storage.name.as_str(), "images on NFS");
+    (!names.is_empty()).then(|| check.bad(Verdict::Warn, measured, remedy))
+}
+
 /// Judges the result that `nodes` have in common. `is_mixed`: other nodes have another.
-fn late_writes(storage: &str, result: LateWrites, nodes: &[&str], is_mixed: bool) -> Check {
-    let check = Check::new("late-writes", storage, "refused");
+fn late_writes(storage: &Storage, result: LateWrites, nodes: &[&str], is_mixed: bool) -> Check {
+    let name = storage.name.as_str();
+    let check = Check::new("late-writes", name, "refused");
     let from = if is_mixed { format!(" from {}", named(nodes)) } else { String::new() };
     let (reason, remedy) = match result {
         LateWrites::Refused => return check.good(format!("late writes{from} to images are refused")),
@@ -185,13 +222,22 @@ fn late_writes(storage: &str, result: LateWrites, nodes: &[&str], is_mixed: bool
         ),
         LateWrites::Unchecked => ("the server does not check the permission of each write", USE_A_POWER_SWITCH),
     };
-    check.bad(Verdict::Warn, format!("late writes{from} are not refused, and can ruin an image: {reason}"), remedy)
+    let measured = format!("late writes{from} are not refused, and can ruin an image: {reason}");
+    if storage.accepts_late_writes() || !result.can_harm() {
+        return check.bad(Verdict::Warn, measured, remedy);
+    }
+    let remedy = format!(
+        "a failover waits for a proof that the old node is off; {remedy}, or accept the risk with `quoratectl storage \
+         set {name} --accept-late-writes on`"
+    );
+    check.bad(Verdict::Warn, measured, remedy)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::model::ids::{Name, Revision};
+    use crate::model::storage::StorageKind;
 
     fn said(kind: StorageKind, results: &[(LateWrites, &str)]) -> Vec<String> {
         let name = Name::new("nas").expect("a good name");
@@ -226,15 +272,10 @@ mod tests {
     }
 
     #[test]
-    fn mounts_and_plain_files_that_slow_a_failover_are_named() {
+    fn mounts_that_slow_a_failover_are_named() {
         let results = [(LateWrites::Refused, "3"), (LateWrites::Refused, "4.0")];
         let checks = said(StorageKind::Directory { path: "/srv".into() }, &results);
-        let begins = [
-            "late-writes Ok",
-            "nfs-mount Warn: mounted soft on a,",
-            "nfs-mount Warn: NFS 4.0 on b ",
-            "plain-files Warn",
-        ];
-        assert!(checks.len() == 4 && checks.iter().zip(begins).all(|(it, begin)| it.starts_with(begin)), "{checks:#?}");
+        let begins = ["late-writes Ok", "nfs-mount Warn: mounted soft on a,", "nfs-mount Warn: NFS 4.0 on b "];
+        assert!(checks.len() == 3 && checks.iter().zip(begins).all(|(it, begin)| it.starts_with(begin)), "{checks:#?}");
     }
 }

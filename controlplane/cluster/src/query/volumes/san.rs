@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{Owner, bytes, size_text};
 use crate::agent::{Grant, GrantDelay, LunOrder};
 use crate::model::alarm::{Alarm, AlarmKind, AlarmText};
-use crate::model::container::Container;
+use crate::model::container::{Container, OnQuorumLoss};
 use crate::model::ids::{ContainerId, Name, NodeId, VolumeId};
 use crate::model::names::Names as _;
 use crate::model::san::{KeyStage, Lun, LunNode, LunPhase, LunVolume};
@@ -123,6 +123,18 @@ pub(crate) fn namesake(lun: &Lun, node: NodeId) -> Option<&LunNode> {
     lun.nodes.iter().find(|it| it.node != node && it.initiator == own.initiator && lun.key_of(it.node).is_some())
 }
 
+/// Whether a successor may start as soon as the array has confirmed the preempt.
+pub fn trusts_preempts(state: &State, lun: &Lun) -> bool {
+    state.storage(&lun.storage).is_some_and(|it| it.settings.aborts_writes == Some(true)) && !lun.is_lio()
+}
+
+/// Whether `node` has containers on the LUN, and all of them have the policy `keep`.
+fn has_only_kept(state: &State, lun: &Lun, node: NodeId) -> bool {
+    let own = state.claims(node).map(|(container, _)| container).filter(|it| it.spec.storage == lun.storage);
+    let mut policies = own.filter_map(|it| Some(it.assignment()?.on_quorum_loss)).peekable();
+    policies.peek().is_some() && policies.all(|policy| policy == OnQuorumLoss::Keep)
+}
+
 /// Returns the orders of `node` about each LUN.
 pub fn orders(state: &State, node: NodeId) -> Vec<LunOrder> {
     state.luns().map(|lun| order(state, lun, node)).collect()
@@ -158,6 +170,8 @@ fn order(state: &State, lun: &Lun, node: NodeId) -> LunOrder {
         key: lun.key_of(node).map(|it| it.key),
         is_live: live_key.is_some(),
         preempts: lun.revoked_keys().filter(|it| it.preempter == Some(node)).map(|it| it.key).collect(),
+        trusts_preempts: trusts_preempts(state, lun),
+        outlasts_lease: has_only_kept(state, lun, node),
         is_ready: lun.phase == LunPhase::Ready,
         takes_over: lun.phase == LunPhase::TakingOver,
         survey: (is_survey_due && surveyor() == Some(node)).then_some(lun.survey),
@@ -175,7 +189,7 @@ fn awaited(state: &State, lun: &Lun, volume: &LunVolume) -> Option<String> {
     let holder = state.node_name(key.node?);
     Some(match key.stage {
         KeyStage::Revoked if key.is_absent => {
-            format!("60 s to pass, because the array has not confirmed that the writes of {holder} are aborted")
+            format!("60 s to pass, because the array may still carry out writes that it had accepted from {holder}")
         }
         KeyStage::Revoked => format!("the array to remove the key of {holder}"),
         _ => format!("{holder} to release its volume"),

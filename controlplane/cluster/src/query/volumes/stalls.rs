@@ -49,6 +49,15 @@ fn has_just_failed_over(state: &State, container: &Container, node: NodeId) -> b
         && state.status(container.id).is_some_and(|status| status.started.is_within(FAILS_OVER_EVERY, state.clock()))
 }
 
+/// Returns what to do about a mount that hangs on `node`. A full Ceph pool holds writes back until it has space again.
+pub fn remedy_for_hang(state: &State, node: &crate::Node) -> String {
+    let mut findings = state.node_report(node.id).into_iter().flat_map(|kept| kept.report.storages.iter());
+    match findings.find(|(_, finding)| finding.is_pool_full()) {
+        Some((storage, _)) => format!("free space in the Ceph pool of storage {storage}"),
+        None => format!("if that lasts, reboot {}", node.name),
+    }
+}
+
 /// Returns the subject and the text of the alarm for each stall.
 pub fn alarms(state: &State) -> impl Iterator<Item = (String, AlarmText)> {
     let all = state.nodes().flat_map(|node| stalls_on(state, node.id).map(move |(id, _)| (node, id)));
@@ -56,7 +65,7 @@ pub fn alarms(state: &State) -> impl Iterator<Item = (String, AlarmText)> {
         let (name, on) = (state.container_name(id), &node.name);
         let text = match state.container(id).filter(|container| is_stalled_on(state, container, node.id)) {
             None => AlarmText::new(format!("{name} no longer runs on {on}, but its volume hangs there"))
-                .then(format!("if that lasts, reboot {on}")),
+                .then(remedy_for_hang(state, node)),
             Some(container) => {
                 let next = match failover_helps(state, container, node.id) {
                     true => format!("it fails over if another node can take it; check the disks of {on}"),

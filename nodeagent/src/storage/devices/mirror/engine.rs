@@ -191,7 +191,10 @@ impl Mirrored {
         drop(shared);
 
         write_peer_notes(peer_notes);
-        self.storages.mirrors.stamps.renew(&self.copies(), &stamps_in_use)
+        let state = super::proc_drbd::read().step("read the state of DRBD")?;
+        let (written, has_lone_copy) = (super::proc_drbd::written(&state), super::proc_drbd::has_lone_copy(&state));
+        let activity = super::stamps::Activity { written, has_lone_copy };
+        self.storages.mirrors.stamps.renew(&self.copies(), &stamps_in_use, activity)
     }
 }
 
@@ -302,7 +305,9 @@ impl Engine for Mirrored {
             None => Err(self.promotion_timeout(volume)),
         };
         match promotion {
-            Ok(device) => Ok(Opened { device, turn, writes_through: self.writes_through(volume), ticket: 0 }),
+            Ok(device) => {
+                Ok(Opened { device, turn, writes_through: self.writes_through(volume), ticket: 0, spare_bytes: 0 })
+            }
             Err(error) => {
                 self.stop_wanting(volume);
                 Err(error)

@@ -50,6 +50,16 @@ pub fn is_flushing(state: &str, minor: u32) -> bool {
     has_counter(state, minor, "wo:f")
 }
 
+/// Returns the KiB that all devices in `state` have written to their disks.
+pub fn written(state: &str) -> u64 {
+    state.split_ascii_whitespace().filter_map(|word| word.strip_prefix("dw:")?.parse::<u64>().ok()).sum()
+}
+
+/// Whether a device in `state` is current while its peer is not.
+pub fn has_lone_copy(state: &str) -> bool {
+    state.split_ascii_whitespace().filter_map(|word| word.strip_prefix("ds:UpToDate/")).any(|peer| peer != "UpToDate")
+}
+
 fn has_counter(state: &str, minor: u32, counter: &str) -> bool {
     let header = format!("{minor}: cs:");
     let mut lines_from_header = state.lines().skip_while(|line| !line.trim_start().starts_with(&header));

@@ -20,12 +20,23 @@ use crate::host::error::Step as _;
 use crate::host::files::make_folder;
 use crate::storage::error::Result;
 
-/// Interval of stamps while copies are in use. Each becomes an entry of the log.
-const EVERY: Duration = Duration::from_secs(5 * 60);
+/// Interval of stamps while copies are written. Each becomes an entry of the log, so they are rarer while every copy has a
+/// current peer: an image can then do harm only if both nodes are lost together.
+const EVERY_ALONE: Duration = Duration::from_secs(3);
+const EVERY_PAIRED: Duration = Duration::from_secs(15);
 const SECTOR_BYTES: usize = 512;
 
-/// The last stamp that this agent has written to a disk, and when. It is locked while the disk is read and stamped.
-type LastStamp = Mutex<Option<(u64, Instant)>>;
+/// The last stamp that this agent has written to a disk, when, and [`Activity::written`] before it. It is locked while the
+/// disk is read and stamped.
+type LastStamp = Mutex<Option<(u64, Instant, u64)>>;
+
+/// What the copies of this node do.
+#[derive(Clone, Copy)]
+pub struct Activity {
+    /// Changes with each write to a copy.
+    pub written: u64,
+    pub has_lone_copy: bool,
+}
 
 /// The last stamps by folder of copies. Each has its own lock, so that a disk that hangs holds up no other.
 #[derive(Default)]
@@ -70,15 +81,16 @@ fn write(copies: &Path, disk: &MirrorDisk) -> io::Result<()> {
 impl Stamps {
     /// Writes a new stamp if one is due, and returns the disk's mark and stamps. `logged_stamps` are the stamps that
     /// the log has recorded for the copies in use.
-    pub fn renew(&self, copies: &Path, logged_stamps: &[u64]) -> Result<MirrorDisk> {
+    pub fn renew(&self, copies: &Path, logged_stamps: &[u64], activity: Activity) -> Result<MirrorDisk> {
         let slot = self.slot_of(copies);
         let mut last_stamp = slot.lock().unwrap_or_else(PoisonError::into_inner);
         let disk = read(copies)?;
         let is_due = match *last_stamp {
             // Write no new stamp until the log has the last one. Otherwise new stamps could push the log's stamp out of
             // the file.
-            Some((stamp, written_at)) if disk.stamps.last() == Some(&stamp) => {
-                written_at.elapsed() >= EVERY && logged_stamps.contains(&stamp)
+            Some((stamp, stamped_at, written)) if disk.stamps.last() == Some(&stamp) => {
+                let interval = if activity.has_lone_copy { EVERY_ALONE } else { EVERY_PAIRED };
+                written != activity.written && stamped_at.elapsed() >= interval && logged_stamps.contains(&stamp)
             }
             // The agent has just started, or the disk is no longer the one that it has stamped.
             _ => true,
@@ -98,7 +110,7 @@ impl Stamps {
             let _ = write(copies, &disk);
             return Ok(disk);
         }
-        *last_stamp = Some((stamped.record().stamp, Instant::now()));
+        *last_stamp = Some((stamped.record().stamp, Instant::now(), activity.written));
         Ok(stamped)
     }
 
@@ -112,23 +124,45 @@ impl Stamps {
 mod tests {
     use super::*;
 
+    const IDLE: Activity = Activity { written: 0, has_lone_copy: false };
+
+    #[test]
+    fn a_write_is_stamped_within_seconds_and_sooner_on_a_lone_copy() {
+        let top = tempfile::tempdir().expect("temporary folder");
+        let (copies, agent) = (top.path().join("copies/7-own"), Stamps::default());
+        fs::write(top.path().join("disk-mark"), "a mark").expect("written");
+        let first = agent.renew(&copies, &[], IDLE).expect("stamped");
+        let age = |by| agent.slot_of(&copies).lock().expect("no panic").as_mut().expect("stamped").1 -= by;
+        let (paired, alone) = (Activity { written: 1, ..IDLE }, Activity { written: 1, has_lone_copy: true });
+
+        age(EVERY_ALONE);
+        assert_eq!(agent.renew(&copies, &first.stamps, Activity { written: 0, ..alone }).expect("read"), first);
+        assert_eq!(agent.renew(&copies, &first.stamps, paired).expect("read"), first);
+        assert_eq!(agent.renew(&copies, &[], alone).expect("read"), first, "the log lacks the last stamp");
+        let second = agent.renew(&copies, &first.stamps, alone).expect("stamped");
+        assert_ne!(second, first);
+
+        age(EVERY_PAIRED);
+        assert_ne!(agent.renew(&copies, &second.stamps, Activity { written: 2, ..IDLE }).expect("stamped"), second);
+    }
+
     #[test]
     fn each_agent_stamps_once_and_again_if_it_finds_an_image() {
         let top = tempfile::tempdir().expect("temporary folder");
         let (copies, agent) = (top.path().join("copies/7-own"), Stamps::default());
-        assert_eq!(agent.renew(&copies, &[]).expect("no mark"), MirrorDisk::default());
+        assert_eq!(agent.renew(&copies, &[], IDLE).expect("no mark"), MirrorDisk::default());
         fs::write(top.path().join("disk-mark"), "a mark").expect("written");
-        let first = agent.renew(&copies, &[]).expect("stamped");
-        assert_eq!(agent.renew(&copies, &first.stamps).expect("read"), first);
+        let first = agent.renew(&copies, &[], IDLE).expect("stamped");
+        assert_eq!(agent.renew(&copies, &first.stamps, IDLE).expect("read"), first);
         let image = fs::read(file_of(&copies)).expect("there");
 
         let next_agent = Stamps::default();
-        let second = next_agent.renew(&copies, &[]).expect("stamped");
+        let second = next_agent.renew(&copies, &[], IDLE).expect("stamped");
         assert!(second.has(first.record()) && second != first);
         fs::write(file_of(&copies), image).expect("written");
-        assert!(!next_agent.renew(&copies, &[]).expect("stamped").has(second.record()));
+        assert!(!next_agent.renew(&copies, &[], IDLE).expect("stamped").has(second.record()));
 
-        let many: Vec<_> = (0..100).map(|_| Stamps::default().renew(&copies, &[]).expect("stamped")).collect();
+        let many: Vec<_> = (0..100).map(|_| Stamps::default().renew(&copies, &[], IDLE).expect("stamped")).collect();
         assert_eq!(many.last(), read(&copies).ok().as_ref());
         assert_eq!(fs::read(file_of(&copies)).expect("there").len(), SECTOR_BYTES);
     }

@@ -215,8 +215,25 @@ impl Rbd {
         })
     }
 
-    /// After an error the next request gets a new session, which reads the key and the configuration again.
+    /// A session keeps the rights with which it began, so a refusal counts only if a new session gets it too.
     fn ask(&self, request: &Request, limit: Duration) -> Result<String> {
+        match self.ask_once(request, limit) {
+            Err(StorageError::CephKey { .. }) => self.ask_once(request, limit),
+            answer => answer,
+        }
+    }
+
+    /// Errs if the pool's trash has `image`. A pool can be set to keep removed images there, whatever its clients ask.
+    fn check_trash(&self, image: &str) -> Result<()> {
+        let listed = self.call("rbd", &["trash", "list"], ANSWERS_WITHIN)?;
+        match listed.lines().filter_map(|line| line.split_once(' ')).find(|(_, name)| name.trim() == image) {
+            Some((id, _)) => Err(StorageError::InTrash { pool: self.pool.clone(), id: id.to_owned() }),
+            None => Ok(()),
+        }
+    }
+
+    /// After an error the next request gets a new session, which reads the key and the configuration again.
+    fn ask_once(&self, request: &Request, limit: Duration) -> Result<String> {
         let session = self.session()?;
         session.ask(request, limit).map_err(|error| {
             self.known(|known| known.session.take_if(|it| Arc::ptr_eq(it, &session)));
@@ -379,9 +396,11 @@ impl Engine for Rbd {
         let gone = |removed: Result<String>| {
             removed.map(drop).or_else(|error| if is_missing(&error) { Ok(()) } else { Err(error) })
         };
-        gone(self.call("rbd", &["remove", "--no-progress", &holders.image], REMOVED_WITHIN))
-            .step(format_args!("remove image {}/{}", self.pool, holders.image))?;
-        gone(self.call("rados", &["rm", "--force-full", &holders.object()], WITHIN))
+        let removed = self.call("rbd", &["remove", "--no-progress", &holders.image], REMOVED_WITHIN);
+        let was_there = removed.is_ok();
+        gone(removed).step(format_args!("remove image {}/{}", self.pool, holders.image))?;
+        gone(self.call("rados", &["rm", "--force-full", &holders.object()], WITHIN))?;
+        if was_there { self.check_trash(&holders.image) } else { Ok(()) }
     }
 }
 

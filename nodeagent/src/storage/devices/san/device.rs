@@ -106,10 +106,14 @@ impl Device {
         self.paths().iter().find_map(of_path).map(|name| name.trim().to_lowercase()).unwrap_or_default()
     }
 
+    pub fn is_lio(&self) -> bool {
+        self.paths().iter().any(DevicePath::is_lio)
+    }
+
     /// Reads on one path after the other. The multipath device would wait for ever if it had none.
     pub fn on_any_path<T>(&self, read: impl Fn(&DevicePath) -> io::Result<T>) -> io::Result<T> {
         let mut result = Err(io::Error::other("no path is up"));
-        for path in self.running_paths() {
+        for path in self.running_paths().into_iter().filter(|path| !path.is_standby()) {
             result = result.or_else(|_| read(&path));
         }
         result
@@ -145,15 +149,15 @@ impl Device {
 
     /// Sends `command` for the multipath device, if there is one. The fence holds also if that fails.
     pub fn tell_map(&self, command: &str) {
-        self.map.iter().for_each(|map| tell(&[command, "map", map]));
+        if let Some(map) = &self.map {
+            tell(&[command, "map", map]);
+        }
     }
 
-    /// The same for one of its paths.
-    pub fn tell_path(&self, command: &str, path: &str) {
+    /// The same for one of its paths. Returns false if multipathd has failed.
+    pub fn tell_path(&self, command: &str, path: &str) -> bool {
         let is_in_map = paths::of(&self.top).is_ok_and(|paths| paths.iter().any(|other| other.name == path));
-        if self.map.is_some() && is_in_map {
-            tell(&[command, "path", path]);
-        }
+        self.map.is_none() || !is_in_map || tell(&[command, "path", path])
     }
 
     /// Waits a few seconds until multipathd has found these reinstated paths alive. Its first check after an outage can
@@ -162,7 +166,9 @@ impl Device {
         for waits_left in (0..=CHECKS_MAX).rev() {
             let mut faulty = self.faulty_paths();
             faulty.retain(|path| paths.contains(path));
-            faulty.iter().for_each(|path| self.tell_path("reinstate", path));
+            for path in &faulty {
+                self.tell_path("reinstate", path);
+            }
             if faulty.is_empty() || waits_left == 0 {
                 return;
             }
@@ -195,8 +201,10 @@ fn multipathd(arguments: &[&str]) -> Result<String> {
     run("multipathd", "multipath-tools", arguments, MULTIPATHD_ANSWERS_WITHIN)
 }
 
-fn tell(arguments: &[&str]) {
-    if let Err(error) = multipathd(arguments) {
-        tracing::warn!(command = arguments.join(" "), error = crate::chain(&error), "multipathd has failed");
+fn tell(arguments: &[&str]) -> bool {
+    let answer = multipathd(arguments);
+    if let Err(error) = &answer {
+        tracing::warn!(command = arguments.join(" "), error = crate::chain(error), "multipathd has failed");
     }
+    answer.is_ok()
 }

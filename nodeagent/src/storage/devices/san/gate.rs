@@ -6,6 +6,8 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use cluster::{Lun, Moment, Name};
 use decide::san::{Array, Registrations};
@@ -30,8 +32,10 @@ pub struct Gate {
 
 pub struct RealArray {
     storage: Name,
-    /// The folder for the note about a path that is being added.
+    /// The folder for the notes about paths.
     run_dir: PathBuf,
+    /// The end of the node's last lease; 0 if this agent has had none.
+    lease_end: Arc<AtomicU64>,
     /// `None` until the LUN was found once.
     pub device: Option<Device>,
     /// By the kernel's sequence number of the path, which a new login changes.
@@ -52,8 +56,8 @@ fn has_worked(step: &str, result: io::Result<()>) -> bool {
 }
 
 impl RealArray {
-    pub fn new(storage: Name, run_dir: PathBuf) -> RealArray {
-        RealArray { storage, run_dir, device: None, paths: None }
+    pub fn new(storage: Name, run_dir: PathBuf, lease_end: Arc<AtomicU64>) -> RealArray {
+        RealArray { storage, run_dir, lease_end, device: None, paths: None }
     }
 
     fn gate_name(&self, key: u64) -> String {
@@ -63,6 +67,22 @@ impl RealArray {
     /// The note is a symbolic link to the path's name, which needs no room on a full tmpfs.
     fn note(&self, key: u64) -> PathBuf {
         self.run_dir.join(self.gate_name(key))
+    }
+
+    /// This note exists while multipathd may have been told not to use the path. It does not even check such a path.
+    fn held_back(&self, path: &str) -> PathBuf {
+        self.run_dir.join(format!("{PREFIX}{}.held-back.{path}", self.storage))
+    }
+
+    fn note_held_back(&self, path: &str) {
+        let _ = symlink(path, self.held_back(path));
+    }
+
+    /// Lets multipathd use a path that has the key. After a failure the note stays, so a later round tries again.
+    fn reinstate(&self, lun: &Device, path: &str) {
+        if lun.tell_path("reinstate", path) {
+            let _ = fs::remove_file(self.held_back(path));
+        }
     }
 
     /// Returns the key of a gate that may let writes pass. Errs if the kernel does not tell.
@@ -137,6 +157,10 @@ impl Array for RealArray {
         clock::now()
     }
 
+    fn lease_end(&self) -> Option<Moment> {
+        Some(self.lease_end.load(Ordering::Relaxed)).filter(|end| *end != 0).map(Moment)
+    }
+
     fn gate(&mut self) -> Option<Option<u64>> {
         self.find_gate().inspect_err(|error| tracing::warn!(%error, "cannot look for the gate of a LUN")).ok()
     }
@@ -144,8 +168,13 @@ impl Array for RealArray {
     fn open_gate(&mut self, key: u64, paths: &[String]) -> bool {
         let Some(lun) = &self.device else { return false };
         for path in lun.paths() {
-            // One refused write fails a file system, so a path that is down must not return by itself.
-            lun.tell_path(if paths.contains(&path.name) { "reinstate" } else { "fail" }, &path.name);
+            self.note_held_back(&path.name);
+            if paths.contains(&path.name) {
+                self.reinstate(lun, &path.name);
+            } else {
+                // One refused write fails a file system, so a path that is down must not return by itself.
+                lun.tell_path("fail", &path.name);
+            }
         }
         lun.await_checks(paths);
         // An earlier agent may have ended while it shut a gate.
@@ -178,7 +207,7 @@ impl Array for RealArray {
     fn resume_gate(&mut self, key: u64, added: Option<&str>) -> bool {
         if let Some((lun, path)) = self.device.as_ref().zip(added) {
             tracing::info!(storage = %self.storage, path, "registered a further path");
-            lun.tell_path("reinstate", path);
+            self.reinstate(lun, path);
         }
         let resumed = mapper::activate(&self.gate_name(key)).and_then(|()| fs::remove_file(self.note(key)));
         has_worked("resume the gate of a LUN", resumed)
@@ -209,9 +238,13 @@ impl Array for RealArray {
             } else {
                 match device::has_key(&path, key) {
                     Some(true) => counts = PathCounts { registered: Some((key, errors)), writes },
-                    Some(false) => lacking.push((path.name, writes != counts.writes)),
+                    Some(false) => lacking.push((path.name.clone(), writes != counts.writes)),
                     None => {}
                 }
+            }
+            // Some arrays register all paths of a node at once, so this one may never have lacked the key.
+            if counts.registered == Some((key, errors)) && self.held_back(&path.name).is_symlink() {
+                self.device.iter().for_each(|lun| self.reinstate(lun, &path.name));
             }
             now.insert(id, counts);
         }

@@ -19,8 +19,8 @@ use crate::storage::error::{Result, StorageError};
 
 /// Time for which a thread waits while another one works on the same volume.
 pub const FREE_WITHIN: Duration = Duration::from_secs(30);
-/// Time for which a mount waits for its grant. It covers the 60 s for a key whose removal was not confirmed.
-const MOUNT_GRANTED_WITHIN: Duration = Duration::from_secs(100);
+/// Time for which a mount waits for its grant. It covers the 30 s for a release, and the 60 s after a preempt twice.
+const MOUNT_GRANTED_WITHIN: Duration = Duration::from_secs(160);
 /// The same for other work, which is repeated later.
 pub const GRANTED_WITHIN: Duration = Duration::from_secs(10);
 

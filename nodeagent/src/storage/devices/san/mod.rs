@@ -40,6 +40,9 @@ use crate::storage::error::{Result, StorageError};
 
 /// Time for which a check waits for the node's key. That is replaced after each boot, which is no fault.
 const KEY_WITHIN: Duration = Duration::from_secs(20);
+/// Time for which a start waits for a path, as writes do, and the interval of its tries.
+const PATH_WITHIN: Duration = Duration::from_secs(60);
+const PATH_LOOK: Duration = Duration::from_millis(500);
 /// Limits of one list of orphans, so that it fits a message and comes within seconds.
 const ANSWER_BYTES: usize = 2 << 20;
 const ANSWER_VOLUMES: usize = 500;
@@ -128,6 +131,21 @@ fn write_scratch_block(gate: &Gate) -> Result<()> {
     Err(SanError::WriteRefused(cause.to_owned()).into())
 }
 
+/// Errs unless the array has the key of `held` and a reservation. Waits while no path answers and the grant lasts.
+fn check_fence(link: &Link, held: &Held, progress: &Progress) -> Result<()> {
+    let until = Instant::now() + PATH_WITHIN;
+    let is_granted = || link.lock().held(held.grant.volume).is_some_and(|now| now.grant.ticket == held.grant.ticket);
+    let mut found = held.found.device.registrations();
+    while found.is_err() && Instant::now() < until && is_granted() {
+        progress.waits_for("a path to its LUN");
+        std::thread::sleep(PATH_LOOK);
+        found = held.found.device.registrations();
+    }
+    progress.end();
+    let found = found.step("read the keys of the LUN")?;
+    if found.is_reserved && found.keys.contains(&held.gate.key) { Ok(()) } else { Err(SanError::NotFenced.into()) }
+}
+
 fn note_labelled(link: &Link, held: &Held) {
     link.change(|shared| {
         let current = shared.uses.get_mut(held.grant.volume);
@@ -170,10 +188,7 @@ impl Engine for San {
         let own_turn = link.turn(volume)?;
         let held = own_turn.take(UsePurpose::Mount, bytes, Some(progress))?;
         let open = || {
-            let found = held.found.device.registrations().step("read the keys of the LUN")?;
-            if !found.is_reserved || !found.keys.contains(&held.gate.key) {
-                return Err(SanError::NotFenced.into());
-            }
+            check_fence(&link, &held, progress)?;
             self.volume(&held).open(bytes).map_err(|error| match error {
                 StorageError::San(SanError::VolumeLost) => {
                     StorageError::VolumeMissing("whole volume on the LUN".to_owned())
@@ -181,9 +196,10 @@ impl Engine for San {
                 error => error,
             })
         };
-        let device = open().inspect_err(|_| drop(own_turn.release(held.grant.ticket, UseStage::Released)))?;
+        let (device, spare_bytes) =
+            open().inspect_err(|_| drop(own_turn.release(held.grant.ticket, UseStage::Released)))?;
         note_labelled(&link, &held);
-        Ok(Opened { device, turn, ticket: held.grant.ticket, ..Opened::default() })
+        Ok(Opened { device, turn, ticket: held.grant.ticket, spare_bytes, ..Opened::default() })
     }
 
     /// The log knows nothing of turns: it lets no other node have the volume of a container that is assigned here.

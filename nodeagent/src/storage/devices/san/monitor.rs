@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use cluster::agent::{LunOrder, Watch};
-use cluster::{Lun, LunNode, LunReport, Name, Storage, Survey, UseStage, VolumeId};
+use cluster::{Lun, LunNode, LunReport, Moment, Name, Storage, Survey, UseStage, VolumeId};
 use decide::Input;
 use decide::san::{Array as _, Keeper};
 
@@ -40,6 +41,7 @@ type Reporter = Box<dyn Fn(Input) -> bool + Send + Sync>;
 pub struct Luns {
     running: Mutex<Running>,
     reporter: OnceLock<Reporter>,
+    lease_end: Arc<AtomicU64>,
 }
 
 #[derive(Default)]
@@ -53,6 +55,10 @@ struct Running {
 impl Luns {
     pub fn report_to(&self, reporter: impl Fn(Input) -> bool + Send + Sync + 'static) {
         self.reporter.get_or_init(|| Box::new(reporter));
+    }
+
+    pub fn note_lease(&self, end: Moment) {
+        self.lease_end.store(end.0, Ordering::Relaxed);
     }
 
     fn running(&self) -> MutexGuard<'_, Running> {
@@ -139,7 +145,8 @@ fn start(storages: &Storages, link: Arc<Link>, earlier: Option<JoinHandle<()>>, 
     std::thread::spawn(move || {
         registrar::on_new_disks(|| for_paths.lock().end.is_none(), || for_paths.change(|it| it.is_round_due = true));
     });
-    let (cluster, array) = (storages.cluster.to_string(), RealArray::new(link.name.clone(), storages.run_dir.clone()));
+    let cluster = storages.cluster.to_string();
+    let array = RealArray::new(link.name.clone(), storages.run_dir.clone(), Arc::clone(&storages.luns.lease_end));
     std::thread::spawn(move || {
         let _ = earlier.map(JoinHandle::join);
         let _ = load("dm_mod");
@@ -258,6 +265,7 @@ impl KeeperThread {
             extents: gate.map_or_else(|| device.extents(), |gate| self.array.resize(gate)),
             paths: device.paths().len() as u32,
             paths_up: device.paths_up(),
+            is_lio: device.is_lio(),
             ..LunNode::default()
         };
         LunReport {

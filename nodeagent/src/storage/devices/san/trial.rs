@@ -30,7 +30,7 @@ pub fn try_lun(cluster: ClusterId, task: &TryLun) -> LunTried {
         LunTrialStep::Register => register(&lun, task.key),
         LunTrialStep::Preempt if device::preempt_on_any(&lun.paths(), task.key, task.victim) => Ok(()),
         LunTrialStep::Preempt => Err(SanError::NoPreempt.into()),
-        LunTrialStep::ExpectRefusal => expect_refusal(&lun),
+        LunTrialStep::ExpectRefusal => expect_refusal(&lun, task.key),
         LunTrialStep::Format => format(&lun, cluster),
         LunTrialStep::Unregister => unregister(&lun, task),
     });
@@ -39,7 +39,7 @@ pub fn try_lun(cluster: ClusterId, task: &TryLun) -> LunTried {
 }
 
 fn inspect(lun: &Device, task: &TryLun, tried: &mut LunTried) -> Result<()> {
-    (tried.wwid, tried.initiator) = (lun.wwid.clone(), lun.initiator());
+    (tried.wwid, tried.initiator, tried.is_lio) = (lun.wwid.clone(), lun.initiator(), lun.is_lio());
     tried.has_all_paths = lun.paths_up() as usize == lun.paths().len();
     let keys = match lun.registrations() {
         Err(error) if error.kind() == io::ErrorKind::Unsupported => {
@@ -91,6 +91,15 @@ pub(super) fn can_write(path: &DevicePath) -> io::Result<bool> {
     }
 }
 
+/// As [`can_write`]. A standby path refuses all writes, so there the key stands for them.
+fn is_admitted(path: &DevicePath, key: u64) -> io::Result<bool> {
+    if path.is_standby() {
+        device::has_key(path, key).ok_or_else(|| io::Error::other("no answer"))
+    } else {
+        can_write(path)
+    }
+}
+
 fn register(lun: &Device, key: u64) -> Result<()> {
     let (paths, fails) = (lun.paths(), |path: &DevicePath, what| SanError::PathFails { path: path.name.clone(), what });
     for path in &paths {
@@ -106,13 +115,13 @@ fn register(lun: &Device, key: u64) -> Result<()> {
         return Err(SanError::KeysDoNotLast.into());
     }
     // Otherwise a later refusal would prove nothing.
-    let closed = paths.iter().find(|path| !can_write(path).unwrap_or(false));
+    let closed = paths.iter().find(|path| !is_admitted(path, key).unwrap_or(false));
     closed.map_or(Ok(()), |path| Err(fails(path, "write").into()))
 }
 
-fn expect_refusal(lun: &Device) -> Result<()> {
+fn expect_refusal(lun: &Device, key: u64) -> Result<()> {
     for path in lun.paths() {
-        if can_write(&path).step(format_args!("try a write on {}", path.name))? {
+        if is_admitted(&path, key).step(format_args!("try a write on {}", path.name))? {
             return Err(SanError::NoFence(path.name).into());
         }
     }

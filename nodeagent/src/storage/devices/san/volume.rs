@@ -27,8 +27,9 @@ pub struct Volume<'a> {
 }
 
 impl Volume<'_> {
-    /// Returns the device of its file system, which has `bytes` if its extents allow that. Formats a new volume.
-    pub fn open(&self, bytes: u64) -> Result<PathBuf> {
+    /// Returns the device of its file system, which has `bytes` if its extents allow that, and what the device has beyond
+    /// those. Formats a new volume.
+    pub fn open(&self, bytes: u64) -> Result<(PathBuf, u64)> {
         let grant = &self.held.grant;
         if grant.extents.is_empty() {
             return Err(
@@ -37,19 +38,23 @@ impl Volume<'_> {
         }
         let slots = self.read_labels()?;
         let is_formatted = matches!(&slots[0], Slot::Taken(first) if first.is_formatted);
-        let present_bytes = if is_formatted { self.file_system_bytes()? } else { 0 };
+        let superblock = if is_formatted { self.superblock()? } else { None };
+        let present_bytes = superblock.map_or(0, |it| it.blocks.saturating_mul(it.block_bytes));
         if present_bytes > self.capacity() {
             return Err(SanError::VolumeLost.into());
         }
         self.complete_labels(&slots, present_bytes)?;
 
         let (device, bytes) = (mapper::create(&self.device)?, bytes.min(self.capacity()).max(present_bytes));
-        self.map(bytes)?;
+        // After a power cut, only the journal may know that the file system has grown, and its replay needs those blocks.
+        let needs_replay = superblock.is_some_and(|it| !it.closed);
+        let spare_bytes = if needs_replay { self.capacity() - bytes } else { 0 };
+        self.map(bytes + spare_bytes)?;
         if !is_formatted {
             ext4::format(&device, &Format { grows_from: Some(bytes), ..Format::default() })?;
             self.write_labels(&[(0, Some(self.label(0, true)))])?;
         }
-        Ok(device)
+        Ok((device, spare_bytes))
     }
 
     /// Labels the new extents of a volume that is mapped, and makes its device as large as `bytes`.
@@ -85,9 +90,11 @@ impl Volume<'_> {
         }
         for run in labels::runs(&grant.extents) {
             let range = [extent_at(run[0]), run.len() as u64 * Lun::EXTENT_BYTES];
-            // A LUN that is not thin refuses this. The next volume does not rely on it.
             // SAFETY: the operation reads two numbers.
-            let _ = unsafe { ioctl(lun, Setter::<DISCARD, [u64; 2]>::new(range)) };
+            if let Err(error) = unsafe { ioctl(lun, Setter::<DISCARD, [u64; 2]>::new(range)) } {
+                // The next volume does not rely on the discard.
+                tracing::warn!(%error, storage = %self.storage, "the array keeps the space of a discarded volume");
+            }
         }
         // The first label goes last, so that the rest never lacks an owner.
         self.write_labels(&(1..slots.len()).map(|place| (place, None)).collect::<Vec<_>>())?;
@@ -98,11 +105,11 @@ impl Volume<'_> {
         (self.held.grant.extents.len() as u64 * Lun::EXTENT_BYTES).saturating_sub(Lun::DEFINITION_BYTES)
     }
 
-    /// Returns the size that the superblock names; 0 if that is damaged, which the mount reports.
-    fn file_system_bytes(&self) -> Result<u64> {
+    /// Returns `None` if it is damaged, which the mount reports.
+    fn superblock(&self) -> Result<Option<Superblock>> {
         let at = extent_at(self.held.grant.extents[0]) + Lun::DEFINITION_BYTES;
         let first_block = Blocks::read(&self.held.gate.file, at, BLOCK_BYTES).step("read its superblock")?;
-        Ok(Superblock::in_first_block(&first_block).map_or(0, |it| it.blocks.saturating_mul(it.block_bytes)))
+        Ok(Superblock::in_first_block(&first_block))
     }
 
     fn differs(&self, place: usize) -> SanError {
