@@ -39,7 +39,7 @@ up_alone() {
     quorated run --data-dir "$folder/member" --name member --listen 10.77.0.1:7440 --peer-listen 10.77.0.1:7441 --insecure \
         --bootstrap alone --profile relaxed 2>"$folder/member.log" &
     member=$! helpers+=($!)
-    eventually ctl storage add shared --directory "$folder/shared" && ctl node join node-1 --identity "$folder/agent/identity.json" || return 1
+    eventually ctl storage add shared --directory "$folder/shared" && ctl node join node-1 --never-paused --identity "$folder/agent/identity.json" || return 1
     quorate-agent run --state-dir "$folder/agent" --runtime "${RUNTIME:-auto}" --cpu-millis 4000 2>"$folder/agent.log" &
     helpers+=($!)
     eventually sh -c 'quoratectl node show node-1 -o json | jq -e ".node.runtimes[0]"'

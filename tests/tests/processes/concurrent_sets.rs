@@ -34,7 +34,7 @@ const fn like(base: Case, command: &'static str, change: &'static str, shown: &'
     Case { command, changes: [(change, shown), base.changes[1]], ..base }
 }
 
-const CASES: [Case; 16] = [
+const CASES: [Case; 17] = [
     like(CONTAINER, "container set", "container set c% --priority 777", r#""priority":777"#),
     Case {
         changes: [
@@ -108,6 +108,16 @@ const CASES: [Case; 16] = [
         ],
         show: "notify list",
         delete: "notify remove t%",
+    },
+    Case {
+        command: "folder set",
+        create: "folder add f% /srv/f% --mount-point /",
+        changes: [
+            ("folder set f% --accept-late-writes on", r#""acceptLateWrites":true"#),
+            ("folder add other% /srv/other% --mount-point /", "/srv/other"),
+        ],
+        show: "folder list",
+        delete: "folder remove f%",
     },
     Case {
         command: "node set-role",

@@ -1,4 +1,4 @@
-//! A node that was cut off goes on writing when the cut heals. None of that may reach an image.
+//! A node that was cut off goes on writing when the cut heals. None of that may reach the files of a successor.
 
 use tests::processes::releases;
 use tests::vm_lab::{Options, PATIENCE, VmLab, hold, nfs, storage, within};
@@ -55,6 +55,57 @@ pub fn cut_that_heals_loses_no_record_on_any_version_of_nfs(lab: &VmLab) {
     let disk = format!("{}/4.2/disks/*/disk.img", nfs::EXPORT);
     assert_eq!(lab.records.faults("disk", &lab.server, &disk, ""), NO_FAULTS);
     assert_eq!(lab.events("node-class-changed"), NO_FAULTS, "tasks that wait for a fenced image cost no class");
+}
+
+/// The first epoch writes without a sync. The next one overwrites those lines, and syncs.
+const OVERWRITER: &str = r#"B=/bin/busybox
+    if [ $QUORATE_EPOCH = 1 ]; then exec 1<>/data/table; $B sleep 9999 | while :; do echo OLD; read -t 0.2; done; fi
+    $B yes NEW | $B head -5000 | $B dd of=/data/table conv=notrunc,fsync; $B touch /data/synced; $B sleep 9999"#;
+
+pub fn new_volume_on_a_directory_is_an_image_and_plain_files_wait(lab: &VmLab) {
+    lab.ctl(&format!("storage add folders --directory {}", nfs::mount_point(nfs::SPARE)));
+    lab.run_writer("fresh", "folders", "--preferred-owner node-1 --disk 128MiB");
+    let create = "container create plain --storage folders --template records --memory 64MiB --stop-grace 1s \
+                  --preferred-owner node-1 -- /bin/sh -c";
+    lab.try_words(&create.split_whitespace().chain([OVERWRITER]).collect::<Vec<_>>()).expect("it is created");
+    // A volume that has plain files keeps them, as those of earlier releases do.
+    let image = lab.image_of("plain", nfs::SPARE);
+    let (volume, _) = image.split_once("/.quorate").expect("an image lies in the agent's folder");
+    lab.server.run(&format!("mkdir -p {volume}; touch {volume}/table"));
+    lab.ctl("container start plain --wait");
+    await_words(lab, "status", "plain cannot fail over");
+    await_words(lab, "storage show folders", "late writes can damage the plain files of plain,");
+
+    let epoch = lab.records.more("fresh", 10).epoch;
+    lab.node("node-1").cut(&BOTH);
+    lab.records.first("fresh", |ack| ack.epoch > epoch);
+    await_words(lab, "container why plain", "its node may still send late writes");
+    // Its heartbeats alone prove nothing, because its kernel still has those writes.
+    lab.node("node-1").heal(&[Network::Heartbeats]);
+    hold(15);
+    lab.server.run(&format!("[ ! -e {volume}/synced ]"));
+
+    lab.node("node-1").heal(&BOTH);
+    lab.server.run(&format!("until [ -e {volume}/synced ]; do sleep 1; done"));
+    lab.await_node("node-1");
+    lab.node("node-1").run("sync");
+    assert_eq!(lab.server.run(&format!("sort -u {volume}/table")), "NEW\n");
+    assert_eq!(lab.faults("fresh", nfs::SPARE), NO_FAULTS);
+}
+
+pub fn writable_folder_waits_until_the_risk_is_accepted(lab: &VmLab) {
+    lab.server.run(&format!("mkdir -m 777 {}/3/nas", nfs::EXPORT));
+    lab.ctl(&format!("folder add nas {0}/nas --mount-point {0}", nfs::mount_point("3")));
+    lab.run_writer("sharing", &storage("4.2"), "--folder nas=/shared");
+    await_words(lab, "status", "`quoratectl folder set nas --accept-late-writes on`");
+
+    let (node, epoch) = (lab.node_of("sharing"), lab.records.more("sharing", 3).epoch);
+    lab.node(node).power_off();
+    await_words(lab, "alarms", "wait, because nothing would refuse their late writes");
+    assert_eq!(lab.node_of("sharing"), node);
+    lab.ctl("folder set nas --accept-late-writes on");
+    lab.records.first("sharing", |ack| ack.epoch > epoch);
+    assert_eq!(lab.faults("sharing", "4.2"), NO_FAULTS);
 }
 
 #[test]

@@ -1,11 +1,12 @@
 //! The promises on real NFS, DRBD, Ceph and iSCSI, between separate kernels. Each test boots a lab of its own, and they run
 //! one at a time. A boot takes longer than most stories, so those on NFS share three labs. CI runs only
-//! `all_storages`, `booted::readme` and one story of `volumes::san_fence`; each other test names its long group.
+//! `all_storages` and one story of `volumes::san_fence`; each other test names its long group.
 
 mod all_storages;
 mod backups;
 mod booted;
 mod failover;
+mod hypervisor;
 mod late_writes;
 mod outages;
 mod pauses;
@@ -104,6 +105,27 @@ fn backups_and_failovers_on_nfs() {
         failover::start_that_waits_for_a_delegation_says_so,
     ];
     tell(&Options::default(), stories);
+}
+
+#[test]
+#[ignore = "tests/group nfs-late-writes"]
+fn failover_waits_where_time_proves_nothing() {
+    let stories = stories![
+        hypervisor::paused_node_is_not_fenced_by_time,
+        hypervisor::guard_ends_old_copies_right_after_a_pause,
+        late_writes::new_volume_on_a_directory_is_an_image_and_plain_files_wait,
+        late_writes::writable_folder_waits_until_the_risk_is_accepted,
+    ];
+    tell(&Options::relaxed(), stories);
+}
+
+/// Waits until the output of `quoratectl` has these words, wherever its lines are broken.
+#[track_caller]
+fn await_words(lab: &VmLab, command: &str, words: &str) {
+    vm_lab::within(vm_lab::PATIENCE, &format!("`{command}` says {words:?}"), || {
+        let output = lab.try_ctl(command).unwrap_or_else(|output| output);
+        output.split_whitespace().collect::<Vec<_>>().join(" ").contains(words).then_some(())
+    });
 }
 
 fn other(node: &str) -> &'static str {

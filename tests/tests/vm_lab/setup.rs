@@ -12,10 +12,7 @@ pub fn exports_and_mounts_are_judged_with_their_remedy(lab: &VmLab) {
     assert_says(&validated(), "late-writes");
 
     let plain = lab.ctl(&format!("storage add plain --directory {}", nfs::mount_point(nfs::SPARE)));
-    for said in [plain, validated()] {
-        assert_says(&said, "--loop");
-        assert_says(&said, "locks");
-    }
+    assert_says(&plain, "late writes to images are refused");
 
     lab.server.run(
         "mkdir -m 777 /srv/open; mkdir /srv/closed /srv/late

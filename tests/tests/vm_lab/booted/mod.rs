@@ -167,3 +167,12 @@ fn code_blocks(page: &str, heading: &str) -> Vec<String> {
     let section = rest.split_once("\n##").map_or(rest, |(section, _)| section);
     section.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').expect("lines").1.to_owned()).collect()
 }
+
+/// Runs the command that `status` names for virtual nodes, once that begins with these words.
+fn confirm_as_status_says(lab: &Booted, words: &str) {
+    let command = until("status names the command", || {
+        let status = lab.ctl("status").split_whitespace().collect::<Vec<_>>().join(" ");
+        status.split('`').find(|part| part.contains(words)).map(str::to_owned)
+    });
+    lab.machines[0].run(&command);
+}

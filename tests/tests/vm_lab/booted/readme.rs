@@ -6,6 +6,7 @@ use tests::vm_lab::booted::lan::FILES;
 use super::*;
 
 #[test]
+#[ignore = "tests/group machines-readme"]
 fn readme_leads_to_a_debian_that_survives_a_power_cut() {
     with_machines(3, Installed::Debian, |lab| {
         let login = follow_readme(lab);
@@ -24,6 +25,8 @@ fn readme_leads_to_a_debian_that_survives_a_power_cut() {
         lab.machine_of("first")
             .run("before=$(ip link); quoratectl node bridge --apply; [ \"$(ip link)\" = \"$before\" ]");
 
+        // Without a terminal, nobody was asked.
+        confirm_as_status_says(lab, "confirm-never-paused m");
         lab.await_well();
         assert_eq!(lab.container("first")["mirror"]["encrypted"], true);
         lab.await_template("debian-13", lab.peer_of("first"));

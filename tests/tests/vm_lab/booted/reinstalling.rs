@@ -79,7 +79,7 @@ pub fn disk_moves_into_a_spare_machine(lab: &Booted) {
     let witness = lab.machine("m3");
     witness.run(&format!("quoratectl cluster remove-member {}", machine.name));
     let token = join_token(&witness.run("quoratectl cluster join-token"));
-    machine.run(&format!("quoratectl join {token} --as spare"));
+    machine.run(&format!("quoratectl join {token} --as spare --never-paused"));
     witness.await_success("quoratectl storage show mirrored | grep 'storage adopt mirrored --node spare'");
     follow(lab, "Move a disk into another machine", machine, |_| true);
 }
@@ -98,7 +98,7 @@ pub fn new_cluster_adopts_the_current_copies(lab: &Booted) {
     lab.power_on(&lab.all());
     nodes(lab).into_iter().for_each(mount_disk);
 
-    let token = join_token(&stale.run("quoratectl cluster init"));
+    let token = join_token(&stale.run("quoratectl cluster init --never-paused"));
     lab.machine("m3").run(&format!("quoratectl join {token} --only member"));
     stale.run(&format!("quoratectl storage add mirrored --mirror {MIRROR} --size 128MiB"));
     let adopt = "quoratectl storage adopt mirrored --old-cluster-is-off";
@@ -113,7 +113,7 @@ pub fn new_cluster_adopts_the_current_copies(lab: &Booted) {
     assert_says(&refusal(stale, adopt), "--accept-data-loss");
     assert!(items(&lab.json("container list")["containers"]).is_empty());
 
-    current.run(&format!("quoratectl join {token}"));
+    current.run(&format!("quoratectl join {token} --never-paused"));
     await_usable(2);
     lab.note(&stale.run(adopt));
     lab.await_well();

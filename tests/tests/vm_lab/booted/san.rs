@@ -74,8 +74,8 @@ pub fn new_cluster_adopts_the_containers(lab: &Booted) {
     WRITERS.iter().for_each(|name| await_definition(lab, name));
     reinstall(lab, &lab.all());
     let [first, second] = nodes(lab);
-    let token = join_token(&first.run("quoratectl cluster init"));
-    second.run(&format!("quoratectl join {token}"));
+    let token = join_token(&first.run("quoratectl cluster init --never-paused"));
+    second.run(&format!("quoratectl join {token} --never-paused"));
     lab.machine("m3").run(&format!("quoratectl join {token} --only member"));
     assert_says(&lab.ctl(&format!("storage add san --device {LUN} --size 128MiB")), "storage adopt san");
     lab.ctl(&format!("template import records {}", from_archive()));

@@ -41,6 +41,7 @@ fn upgrade_by_hand(lab: &Booted) {
         assert_eq!(starts(lab), epochs, "a container was restarted");
     }
     await_newest_level(lab);
+    confirm_as_status_says(lab, "confirm-never-paused m1 m2");
     lab.await_well();
     let versions: Vec<_> =
         items(&lab.json("node list")["nodes"]).iter().map(|node| node["agentVersion"].clone()).collect();
@@ -78,6 +79,7 @@ fn update_all(lab: &Booted) {
     let (epochs, revision) = (starts(lab), lab.revision());
 
     update_with_new_kernel(lab);
+    confirm_as_status_says(lab, "confirm-never-paused m1 m2 m3");
     lab.await_well();
     for (machine, boot) in lab.machines.iter().zip(boots) {
         assert_eq!(machine.run("dpkg-query --show quorate"), format!("quorate\t{VERSION}\n"));

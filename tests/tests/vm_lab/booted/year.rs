@@ -238,7 +238,7 @@ impl Site<'_> {
                     reinstalling::add_empty_disk(machine);
                 }
                 machine.run(&format!(
-                    "quoratectl join {token} {}",
+                    "quoratectl join {token} --never-paused {}",
                     if machine.name == WITNESS { "--only member" } else { "" }
                 ));
                 hit

@@ -155,3 +155,26 @@ fn busy_files_on_ceph_are_saved_as_of_one_moment() {
         busy_backups::busy_files_are_saved_as_of_one_moment,
     );
 }
+
+#[test]
+#[ignore = "tests/group ceph-features"]
+fn new_rights_count_at_once_and_the_trash_is_no_deletion() {
+    with_lab(&Options { storages: Storages::Rbd, ..Options::relaxed() }, |lab| {
+        copy_templates(lab, "two");
+        // The nodes connect to the pool before they may use it.
+        lab.ceph.as_ref().expect("it has one").run("ceph osd pool create second 8");
+        lab.ctl("storage register two --rbd second --size 128MiB");
+        await_words(lab, "storage list", "0 usable, 2 lost");
+        add_second_pool(lab);
+        NODES.iter().for_each(|node| lab.await_node(node));
+        lab.run_writer("heir", "two", "");
+        assert_eq!(lab.events("container-closed"), NO_FAULTS);
+
+        let ceph = lab.ceph.as_ref().expect("it has one");
+        ceph.run("rbd config pool set second rbd_move_to_trash_on_remove true");
+        lab.ctl("container delete heir --wait");
+        let refusal = lab.try_ctl("storage discard two --all").expect_err("its space is still taken");
+        ceph.run(refusal.split('`').find(|part| part.starts_with("rbd trash")).expect("it names a command"));
+        assert_eq!(ceph.run("rbd trash list second"), "");
+    });
+}

@@ -216,3 +216,28 @@ fn syncs_of_files_outlast_a_link_that_is_closed() {
         assert_eq!(lab.faults_of_volume("web"), NO_FAULTS);
     });
 }
+
+#[test]
+#[ignore = "tests/group mirror-failures"]
+fn image_of_a_disk_that_is_seconds_old_does_not_pass_for_it() {
+    with_lab(&Options { storages: Storages::Mirror, ..Options::relaxed() }, |lab| {
+        lab.run_writer("alone", OWN, "--preferred-owner node-1");
+        lab.await_whole();
+        lab.node("node-2").power_off();
+        within(PATIENCE, "its copy is alone", || (lab.usable_copies("alone") == ["node-1"]).then_some(()));
+        lab.records.more("alone", 5);
+
+        let node = lab.node("node-1");
+        node.stall();
+        vm_lab::shell(lab.folder(), "cp --sparse=always vm2-srv.disk image.disk", &[]);
+        node.resume();
+        vm_lab::hold(12);
+        node.power_off();
+        vm_lab::shell(lab.folder(), "mv image.disk vm2-srv.disk", &[]);
+        let acks = lab.records.acks("alone").len();
+
+        lab.boot("node-1");
+        await_words(lab, &format!("storage show {OWN}"), "older image");
+        assert_eq!(lab.records.acks("alone").len(), acks, "it has started without its last records");
+    });
+}

@@ -11,7 +11,9 @@ mod lost_files;
 mod mirror_failures;
 mod power_cuts;
 mod san;
+mod san_arrays;
 mod san_fence;
+mod work_cuts;
 
 use std::time::Duration;
 
@@ -43,6 +45,20 @@ fn add_writing_check(lab: &VmLab, container: &str) {
     );
     let probe = "exec:/bin/busybox dd if=/dev/zero of=/data/probe count=1 conv=fsync";
     lab.try_words(&words.split(' ').chain([probe]).collect::<Vec<_>>()).expect("it is set");
+}
+
+/// Gives the nodes the template `records` in the folder of a further storage.
+fn copy_templates(lab: &VmLab, storage: &str) {
+    let script = format!("mkdir -p /srv/{storage}; cp -a /srv/{OWN}/templates /srv/{storage}/; sync -f /srv");
+    NODES.iter().for_each(|node| drop(lab.node(node).run(&script)));
+}
+
+/// Creates the pool `second`, and gives the nodes' user the right to it.
+fn add_second_pool(lab: &VmLab) {
+    lab.ceph.as_ref().expect("it has one").run(
+        "ceph osd pool create second 8; rbd pool init second
+        ceph auth caps client.quorate mon 'profile rbd' osd 'profile rbd pool=containers, profile rbd pool=second'",
+    );
 }
 
 #[track_caller]

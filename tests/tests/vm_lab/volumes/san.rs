@@ -26,6 +26,8 @@ fn unsafe_luns_are_refused_and_left_as_they_are(lab: &VmLab) {
     let (node, forced) = (lab.node("node-1"), format!("{SPARE_LUN} --format"));
     assert_refuses(lab, "/dev/disk/by-id/none", "fewer than two that are up have");
     assert_refuses(lab, &format!("{LUN} --format"), "that LUN is storage own already");
+    assert_refuses(lab, &format!("{forced} --array-aborts-writes on"), "Linux's own target");
+    assert_says(&lab.try_ctl("storage set own --array-aborts-writes on").expect_err("it is LIO"), "Linux's own target");
     assert_refuses(lab, "/dev/vdb", "has no SCSI persistent reservations");
 
     node.run(&format!("mkfs.ext4 -q -E lazy_itable_init=0 {SPARE_LUN}; mount -o ro {SPARE_LUN} /mnt"));
@@ -127,8 +129,15 @@ fn path_that_is_down_at_the_registration_joins_without_a_restart(lab: &VmLab) {
     lab.await_node("node-1");
     lab.run_writer("late-path", OWN, "--preferred-owner node-1");
 
+    // The path gets its key, but multipathd misses the first order to use it again.
+    node.run(
+        r#"cp /usr/sbin/multipathd /usr/sbin/multipathd.real; touch /run/deaf
+        printf '#!/bin/sh\n[ "$1" != reinstate ] || ! rm /run/deaf || exit 1\nexec multipathd.real "$@" 2>&1\n' >/deaf
+        chmod +x /deaf; mv /deaf /usr/sbin/multipathd"#,
+    );
     node.heal(&[PATHS[1]]);
     lab.await_paths("node-1", 2);
+    node.run("[ ! -e /run/deaf ]; mv /usr/sbin/multipathd.real /usr/sbin/multipathd");
     node.cut(&[PATHS[0]]);
     lab.await_paths("node-1", 1);
     assert_eq!(lab.records.more("late-path", 10).epoch, 1);
@@ -142,6 +151,19 @@ fn path_that_is_down_at_the_registration_joins_without_a_restart(lab: &VmLab) {
     hold(5);
     println!("after a new login it is in epoch {}", lab.records.more("late-path", 10).epoch);
     assert_eq!(lab.faults_of_volume("late-path"), NO_FAULTS);
+}
+
+fn start_waits_for_a_path(lab: &VmLab) {
+    lab.run_writer("patient", OWN, "--possible-owner node-1");
+    lab.ctl("container stop patient --wait");
+    let set_paths = |state: &str| lab.node("node-1").run(&format!("echo {state} | tee /sys/block/sd*/device/state"));
+    set_paths("offline");
+    lab.ctl("container start patient --no-wait");
+    hold(8);
+    set_paths("running");
+    lab.records.more("patient", 3);
+    let closed = lab.events("container-closed").concat();
+    assert!(!closed.contains("could not start"), "{closed}");
 }
 
 fn full_lun_refuses_early_and_grows(lab: &VmLab) {
@@ -194,6 +216,7 @@ fn full_lun_refuses_early_and_grows(lab: &VmLab) {
 fn san_outlasts_faults_of_its_paths() {
     let stories = stories![
         lost_path_and_reboot_of_the_array_restart_nothing,
+        start_waits_for_a_path,
         path_that_is_down_at_the_registration_joins_without_a_restart,
     ];
     tell(&Options { storages: Storages::San, ..Options::default() }, stories);

@@ -6,6 +6,10 @@ use tests::vm_lab::san::{Checksums, LUN, PATHS};
 
 use super::*;
 
+const AGENT: &str = "-f '^quorate-agent run'";
+/// The state of the storage's LUN in the array.
+const RESERVATIONS: &str = "/sys/kernel/config/target/core/iblock_0/lun0/pr";
+
 /// A container that has failed over from node-1, and is stopped.
 struct Takeover<'a> {
     lab: &'a VmLab,
@@ -39,6 +43,7 @@ impl<'a> Takeover<'a> {
     }
 
     fn return_heartbeats(&self) {
+        self.lab.node("node-1").run(&format!("pkill -CONT {AGENT}"));
         self.lab.node("node-1").heal(&[Network::Heartbeats]);
         self.lab.await_key(OWN, "node-1", |key| key != self.old_key);
         self.lab.await_node("node-1");
@@ -60,6 +65,17 @@ impl<'a> Takeover<'a> {
     }
 }
 
+/// A running agent would shut its gate, and leave the array nothing to refuse.
+fn cut_off_without_agent(node: &Vm) {
+    node.run(&format!("pkill -STOP {AGENT}"));
+    node.cut(&BOTH);
+}
+
+/// Waits until the array has no registration with `key`.
+fn await_preempt(lab: &VmLab, key: &str) {
+    lab.server.run(&format!("while grep -q {key} {RESERVATIONS}/res_pr_registered_i_pts; do sleep 0.1; done"));
+}
+
 /// The planner may pass over a node that has just failed several times.
 fn bring_to_first_node(lab: &VmLab, container: &str) {
     if lab.node_of(container) != "node-1" {
@@ -79,8 +95,8 @@ fn stop_writing_beside(lab: &VmLab) {
 }
 
 pub fn node_is_cut_off(lab: &VmLab) {
-    let takeover = Takeover::after(lab, "cut-off", "", |node| node.cut(&BOTH));
-    assert_says(&lab.events("san-key-gone").concat(), "node-2 has preempted it");
+    let takeover = Takeover::after(lab, "cut-off", "", cut_off_without_agent);
+    assert_says(&lab.events("san-key-gone").concat(), "it has been absent for 60 s");
     takeover.return_paths();
     takeover.return_heartbeats();
     takeover.judge();
@@ -115,7 +131,7 @@ fn node_is_preempted_while_it_writes_and_adds_a_path(lab: &VmLab) {
 }
 
 fn new_holder_leaves_before_the_old_one_returns(lab: &VmLab) {
-    let takeover = Takeover::after(lab, "left", "", |node| node.cut(&BOTH));
+    let takeover = Takeover::after(lab, "left", "", cut_off_without_agent);
     lab.node("node-2").run("quorate-agent leave; iscsiadm -m node --logout");
     lab.node("node-2").power_off();
     takeover.return_paths();
@@ -141,7 +157,7 @@ fn node_starts_a_container_as_soon_as_it_returns(lab: &VmLab) {
 }
 
 fn array_reboots_with_its_keys(lab: &VmLab) {
-    let takeover = Takeover::after(lab, "rebooted", "", |node| node.cut(&BOTH));
+    let takeover = Takeover::after(lab, "rebooted", "", cut_off_without_agent);
     lab.restart_server();
     lab.await_paths("node-2", 2);
     takeover.return_paths();
@@ -215,10 +231,92 @@ fn write_is_stalled_inside_the_array(lab: &VmLab) {
     takeover.judge();
 }
 
+/// One block of the LUN gets a slow way and a fast one, so that a later write can overtake one that hangs. LIO confirms the
+/// preempt of a node without the reservation at once.
+fn stuck_write_lands_before_the_successor_starts(lab: &VmLab) {
+    let holds_reservation = lab.server.run(&format!("cat {RESERVATIONS}/res_holder")).contains("test:2");
+    let victim = NODES[usize::from(holds_reservation)];
+    let (node, key) = (lab.node(victim), lab.await_key(OWN, victim, |_| true));
+    lab.run_records("stuck", OWN, &format!("--preferred-owner {victim} -- /bin/busybox sleep 9999"));
+    assert_eq!(lab.node_of("stuck"), victim);
+    let (file, put) = (format!("{}/block", lab.data_of("stuck")), "dd bs=4k conv=sync,notrunc,fsync status=none");
+    let sector = node.run(&format!(
+        r#"echo FIRST | {put} of={file}; set -- $(dmsetup table | grep "^quorate-san.{OWN}.$(basename $(dirname {file}))\.")
+        echo $(($6 + 8 * $(filefrag -e {file} | awk -F'[ .:]+' '$2 == "0" {{ print $5 }}')))"#
+    ));
+    let array = |script: &str| lab.server.run(&format!("export DM_DISABLE_UDEV=1; at={}\n{script}", sector.trim()));
+    array(
+        r#"modprobe dm-switch; all=$(blockdev --getsz /dev/mapper/lun0)
+        dd if=/dev/vdd skip=$at count=1 iflag=direct status=none | grep -qa FIRST
+        dmsetup create slow --table "0 8 linear /dev/vdd $at"
+        echo write through >/sys/block/dm-$(dmsetup info -co minor --noheadings slow | xargs)/queue/write_cache
+        dmsetup create way --table "0 8 switch 2 8 0 /dev/vdd $at /dev/mapper/slow 0"
+        printf '%s\n' "0 $at linear /dev/vdd 0" "$at 8 linear /dev/mapper/way 0" \
+            "$((at + 8)) $((all - at - 8)) linear /dev/vdd $((at + 8))" | dmsetup load lun0
+        dmsetup resume lun0; dmsetup suspend --nolockfs slow; dmsetup message way 0 set_region_mappings 0:1"#,
+    );
+    node.run(&format!("(echo OLD | {put} of={file}) >/dev/null 2>&1 &"));
+    array(
+        "until grep -q '[1-9]$' /sys/block/dm-$(dmsetup info -co minor --noheadings way | xargs)/inflight; do sleep 0.2; done
+        dmsetup message way 0 set_region_mappings 0:0",
+    );
+    node.cut(&BOTH);
+    await_preempt(lab, &key);
+
+    hold(30);
+    let write_anew = || {
+        let script = format!("echo NEW | /bin/busybox {put} of=/data/block");
+        lab.try_words(&["--timeout", "5s", "container", "exec", "stuck", "--", "/bin/sh", "-c", &script]).ok()
+    };
+    let why = lab.ctl("container why stuck");
+    let early = why.contains("is running on").then(write_anew).flatten();
+    array("dmsetup resume slow");
+    early.unwrap_or_else(|| within(PATIENCE, "the successor writes", write_anew));
+    hold(2);
+    let block = inside(lab, "stuck", "/bin/busybox dd if=/data/block bs=4k iflag=direct status=none");
+    assert_eq!(block.trim_end_matches('\0'), "NEW\n");
+    assert_says(&why, "60 s to pass");
+    node.heal(&BOTH);
+    lab.await_key(OWN, victim, |new| new != key);
+}
+
+/// Without `chattr +S`, which the guide asks for, the array comes back with an older or an empty file of keys.
+fn array_loses_power_right_after_the_preempt(lab: &VmLab) {
+    lab.server.run("chattr -R -S /var/target/pr; sync");
+    let takeover = Takeover::after(lab, "unsynced", "", |node| {
+        let key = lab.await_key(OWN, "node-1", |_| true);
+        node.cut(&BOTH);
+        await_preempt(lab, &key);
+        hold(1);
+        lab.restart_server();
+        println!("{key} was preempted; saved: {}", lab.server.run("grep -a sa_res_key /var/target/pr/*aaa | xargs"));
+    });
+    takeover.return_paths();
+    takeover.checksum.assert_unchanged(lab);
+    takeover.return_heartbeats();
+    lab.await_node("node-2");
+    takeover.judge();
+}
+
+/// Without the ACLs that the guide asks for, a saved key returns only when its own node logs in. So nobody can preempt it.
+fn array_hides_the_key_of_a_node_that_is_cut_off(lab: &VmLab) {
+    let takeover = Takeover::after(lab, "hidden", "", |node| {
+        lab.server.run("touch /var/target/without-acls; sync");
+        lab.server.power_off();
+        node.cut(&BOTH);
+        lab.restart_server();
+    });
+    takeover.return_paths();
+    takeover.checksum.assert_unchanged(lab);
+    takeover.return_heartbeats();
+    lab.await_node("node-2");
+    takeover.judge();
+}
+
 /// Without the reservation, the trials above must fail. No agent may reserve it anew meanwhile.
 fn unfenced_node_writes_late(lab: &VmLab) {
-    let takeover = Takeover::after(lab, "unfenced", "", |node| node.cut(&BOTH));
-    NODES.iter().for_each(|node| drop(lab.node(node).run("pkill -STOP -f '^quorate-agent run'")));
+    let takeover = Takeover::after(lab, "unfenced", "", cut_off_without_agent);
+    NODES.iter().for_each(|node| drop(lab.node(node).run(&format!("pkill -STOP {AGENT}"))));
     clear_reservation(lab, "node-2");
     takeover.return_paths();
     assert!(lab.checksum_of_luns() != takeover.checksum, "the trials cannot see late writes");
@@ -252,4 +350,15 @@ fn san_takes_no_late_write_when_its_array_fails() {
         write_is_stalled_inside_the_array,
     ];
     tell(&Options { storages: Storages::San, ..Options::default() }, stories);
+}
+
+#[test]
+#[ignore = "tests/group san-fence"]
+fn san_takes_no_late_write_on_an_array_that_breaks_its_word() {
+    let stories = stories![
+        stuck_write_lands_before_the_successor_starts,
+        array_loses_power_right_after_the_preempt,
+        array_hides_the_key_of_a_node_that_is_cut_off,
+    ];
+    tell(&Options { storages: Storages::San, ..Options::relaxed() }, stories);
 }
