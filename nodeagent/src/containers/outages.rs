@@ -17,6 +17,7 @@ use crate::host::names::name_of;
 use crate::host::starters::{key_of, leaf};
 use crate::host::{clock, workload};
 use crate::network;
+use crate::storage::unfenced;
 use crate::storage::volume::mount_points;
 use crate::work::{Driver as _, Key, StartOrder, WorkError};
 
@@ -33,9 +34,10 @@ impl Containers {
     /// Writes the note of a start that has not touched its storage yet.
     pub(super) fn begin_note(&self, order: &StartOrder) -> Result<(), WorkError> {
         let (incarnation, policy) = (order.incarnation.0, workload::guard_policy(order.policy));
-        let storages = vec![order.spec.storage.name.to_string()];
+        let (storages, leaf) = (vec![order.spec.storage.name.to_string()], leaf(order.key.0, order.key.1));
+        unfenced::begin(self.run_dir(), &leaf).step("record its start")?;
         let note = Note { incarnation, policy, writes: Writes::Fenced, is_abandoned: false, storages };
-        Ok(note.write(self.run_dir(), &leaf(order.key.0, order.key.1)).step("record its start")?)
+        Ok(note.write(self.run_dir(), &leaf).step("record its start")?)
     }
 
     /// Adds to the note of a workload before it gets something to write to. Errs if it was abandoned meanwhile.

@@ -178,8 +178,7 @@ impl Containers {
         };
         let order = &self.contained(order, writes)?;
         self.note_writes(order.key, writes, None)?;
-        crate::storage::unfenced::note(self.run_dir(), &leaf(order.key.0, order.key.1), spec, &volume)
-            .step("record what it writes to")?;
+        self.storages.note_places(&leaf(order.key.0, order.key.1), spec, &volume).step("record what it writes to")?;
         progress.waits_for("its root file system and its runtime");
         self.note_started(order, runtime);
         self.storages.note_volume(&leaf(order.key.0, order.key.1), &volume);

@@ -176,6 +176,7 @@ pub struct Storages {
     pub(super) mirrors: Arc<Mirrors>,
     pub(super) luns: Arc<Luns>,
     pub(super) stalls: Arc<Stalls>,
+    pub(super) open_places: Arc<super::unfenced::OpenPlaces>,
 }
 
 impl Storages {
@@ -190,6 +191,7 @@ impl Storages {
             cluster,
             generation,
             late_writes,
+            open_places: Arc::default(),
             run_dir: run_dir.to_owned(),
             mounts,
             mirrors: Arc::default(),
@@ -336,7 +338,7 @@ impl Storages {
         image::release(&self.run_dir, leaf)?;
         disks::release(&self.run_dir, leaf)?;
         self.mounts.release(self, leaf, None)?;
-        super::unfenced::release(&self.run_dir, leaf)?;
+        self.release_places(leaf)?;
         let _ = fs::remove_file(self.volume_link(leaf));
         Ok(())
     }
@@ -356,7 +358,7 @@ impl Storages {
             image::release(&self.run_dir, leaf)?;
         }
         disks::sweep(&self.run_dir, known)?;
-        super::unfenced::sweep(&self.run_dir, known)?;
+        self.sweep_places(known)?;
         // Their storages refuse late writes, so nothing waits for these.
         let unknown = self.mounts.workloads().into_iter().filter(|(leaf, _)| !known.contains(leaf));
         unknown.for_each(|(leaf, _)| drop(self.mounts.leave(self, &leaf, None)));

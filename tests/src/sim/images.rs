@@ -29,7 +29,7 @@ pub struct Images {
 
 impl Images {
     pub fn late_writes_of(&self, id: NodeId) -> LateWrites {
-        if self.fenced.contains(&id) { LateWrites::Refused } else { LateWrites::Unknown }
+        if self.fenced.contains(&id) { LateWrites::Refused } else { LateWrites::OwnDisk }
     }
 }
 

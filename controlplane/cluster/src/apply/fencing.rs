@@ -196,7 +196,7 @@ impl Step<'_> {
         }
     }
 
-    /// Frees the waiting containers whose late writes an admin has accepted by now.
+    /// Frees the waiting containers whose late writes an admin has accepted by now, or a test has shown to be refused.
     pub(super) fn release_unexposed(&mut self) {
         for id in self.state.nodes().map(|node| node.id).collect::<Vec<_>>() {
             self.release_ended(id, |state, container| exposure(state, container).is_none());

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use super::{Done, Outcome, Rejected, Step, valid};
 use crate::event::{Event, RepairNews};
-use crate::model::ids::{Incarnation, NodeId};
+use crate::model::ids::{Incarnation, Name, NodeId};
 use crate::model::member::addresses;
 use crate::model::node::Node;
-use crate::model::report::{KeptReport, NodeReport};
+use crate::model::report::{KeptReport, NodeReport, StorageFinding};
 use crate::model::storage::Storage;
 
 impl Step<'_> {
@@ -32,6 +32,12 @@ impl Step<'_> {
         let kept = KeptReport { incarnation, since: self.index, report: Arc::clone(report) };
         self.state.put_node_report(id, kept);
         self.follow_disks(id, is_same_incarnation.then_some(&before), report);
+        let is_new_result = |(name, now): (&Name, &StorageFinding)| {
+            before.storages.get(name).is_none_or(|it| it.late_writes != now.late_writes)
+        };
+        if report.storages.iter().any(is_new_result) {
+            self.release_unexposed();
+        }
         Ok(Done::Node(id))
     }
 

@@ -17,6 +17,8 @@ pub enum Exposure {
     Storage(Name),
     /// The storage refuses late writes to images, but the volume is not one.
     PlainFiles(Name),
+    /// No node could test the storage since its agent started.
+    Untested(Name),
     Folder(Name),
 }
 
@@ -25,6 +27,7 @@ impl Exposure {
         match self {
             Exposure::Storage(name) => format!("storage {name} does not refuse late writes"),
             Exposure::PlainFiles(name) => format!("plain files on storage {name} take late writes"),
+            Exposure::Untested(name) => format!("no node could test whether storage {name} refuses late writes"),
             Exposure::Folder(name) => format!("folder {name} does not refuse late writes"),
         }
     }
@@ -34,6 +37,7 @@ impl Exposure {
         let (avoidance, noun, name) = match self {
             Exposure::Storage(name) => ("", "storage", name),
             Exposure::PlainFiles(name) => ("move the container to a storage with images, ", "storage", name),
+            Exposure::Untested(name) => ("let the nodes write there, ", "storage", name),
             Exposure::Folder(name) => ("mount it read-only, ", "folder", name),
         };
         format!(
@@ -45,8 +49,9 @@ impl Exposure {
 
 /// Returns the first place at which the late writes of the present epoch of `container` could do harm.
 pub fn exposure(state: &State, container: &Container) -> Option<Exposure> {
-    // A job writes to a copy of its own epoch, which a later one never uses.
-    let held = container.assignment().filter(|_| state.has_level(V0_7) && container.job.is_none())?;
+    // Any other job writes to a copy of its own epoch, which a later one never uses.
+    let writes_in_place = container.job.is_none() || container.is_in_rescue();
+    let held = container.assignment().filter(|_| state.has_level(V0_7) && writes_in_place)?;
     let spec = container.spec_in_force();
     let is_program_in_image =
         state.node_report(held.node).is_some_and(|kept| kept.report.images.get(&container.id) == Some(&held.epoch));
@@ -60,6 +65,9 @@ pub fn exposure(state: &State, container: &Container) -> Option<Exposure> {
 fn of_storage(state: &State, node: NodeId, name: &Name, has_image: bool) -> Option<Exposure> {
     let storage = state.storage(name).filter(|it| it.kind.has_shared_folder() && !it.accepts_late_writes())?;
     let finding = finding(state, node, storage)?;
+    if finding.late_writes == LateWrites::Unknown {
+        return Some(Exposure::Untested(name.clone()));
+    }
     if finding.late_writes.can_harm() {
         return Some(Exposure::Storage(name.clone()));
     }
@@ -81,12 +89,11 @@ fn of_folders(state: &State, spec: &ContainerSpec) -> Option<Exposure> {
 /// Returns what `node` has found out about late writes on `storage`. If it has not tested that, the worst result of the
 /// other nodes stands in.
 fn finding<'s>(state: &'s State, node: NodeId, storage: &Storage) -> Option<&'s StorageFinding> {
-    let tested = |node: NodeId| {
-        let finding = state.node_report(node)?.report.storages.get(&storage.name)?;
-        (finding.late_writes != LateWrites::Unknown).then_some(finding)
-    };
-    let harm = |finding: &&StorageFinding| (finding.late_writes.can_harm(), finding.nfs.is_some());
-    tested(node).or_else(|| state.nodes().filter_map(|other| tested(other.id)).max_by_key(harm))
+    let of_node = |node: NodeId| state.node_report(node)?.report.storages.get(&storage.name);
+    let is_tested = |finding: &&StorageFinding| finding.late_writes != LateWrites::Unknown;
+    let harm = |it: &&StorageFinding| (is_tested(it), it.late_writes.can_harm(), it.nfs.is_some());
+    let worst = || state.nodes().filter_map(|other| of_node(other.id)).max_by_key(harm);
+    of_node(node).filter(is_tested).or_else(worst)
 }
 
 /// Whether a new container gets an image on `storage`, whatever its privileges are.

@@ -39,6 +39,8 @@ pub trait Array {
 
     /// Returns the paths that are up.
     fn paths(&mut self) -> Vec<String>;
+    /// Whether one of those leads to a controller that takes writes.
+    fn has_active_path(&mut self) -> bool;
     /// Returns the paths that are up and lack the key, each with whether it has been written to all the same.
     fn paths_without(&mut self, key: u64) -> Vec<(String, bool)>;
     fn has_key(&mut self, path: &str, key: u64) -> Option<bool>;
@@ -116,7 +118,7 @@ impl Keeper {
             return false;
         }
         let is_long_without_lease = array.lease_end().is_some_and(|end| array.now() >= end + CUT_OFF_FOR);
-        if is_long_without_lease && !order.outlasts_lease && array.paths().is_empty() {
+        if is_long_without_lease && !order.outlasts_lease && !array.has_active_path() {
             self.given_up = Some((key, false));
             return false;
         }

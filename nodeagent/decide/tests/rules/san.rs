@@ -44,6 +44,9 @@ impl Array for Lun {
     fn paths(&mut self) -> Vec<String> {
         self.has_path.then(|| "sda".to_owned()).into_iter().collect()
     }
+    fn has_active_path(&mut self) -> bool {
+        self.has_path
+    }
     fn paths_without(&mut self, _: u64) -> Vec<(String, bool)> {
         Vec::new()
     }

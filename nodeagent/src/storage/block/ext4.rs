@@ -40,6 +40,8 @@ const RECOVER: u32 = 0x4;
 const MMP: u32 = 0x100;
 /// Flag in `s_state`: the kernel found errors while it was mounted.
 const FAULTY: u8 = 0x2;
+/// A file system without a journal lacks this state while it is mounted.
+const VALID: u8 = 0x1;
 /// Offset of `s_jnl_blocks`, a copy of the root of the journal's extent tree.
 const JOURNAL_EXTENTS_AT: u64 = 0x10C;
 const EXTENTS_MAGIC: u16 = 0xF30A;
@@ -125,7 +127,7 @@ impl Superblock {
             return None;
         }
         Some(Superblock {
-            closed: wide(0x60)? & RECOVER == 0,
+            closed: wide(0x60)? & RECOVER == 0 && bytes[0x3A] & VALID != 0,
             faulty: bytes[0x3A] & FAULTY != 0,
             protected: wide(0x60)? & MMP != 0,
             block_bytes: 1024_u64.checked_shl(wide(0x18)?)?,

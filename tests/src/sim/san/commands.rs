@@ -112,6 +112,10 @@ impl Array for Commands<'_> {
         (0..PATHS).filter(|path| !kernel.paths[*path].is_down).map(|path| path.to_string()).collect()
     }
 
+    fn has_active_path(&mut self) -> bool {
+        !self.paths().is_empty()
+    }
+
     fn paths_without(&mut self, key: u64) -> Vec<(String, bool)> {
         let Some(paths) = self.begin().map(|kernel| kernel.paths) else { return Vec::new() };
         let lacks = |path: &usize| !paths[*path].is_down && self.world.lun.keys[self.node][*path] != Some(key);

@@ -266,7 +266,7 @@ fn stuck_write_lands_before_the_successor_starts(lab: &VmLab) {
     hold(30);
     let write_anew = || {
         let script = format!("echo NEW | /bin/busybox {put} of=/data/block");
-        lab.try_words(&["--timeout", "5s", "container", "exec", "stuck", "--", "/bin/sh", "-c", &script]).ok()
+        lab.try_words(&["container", "exec", "stuck", "--", "/bin/sh", "-c", &script]).ok()
     };
     let why = lab.ctl("container why stuck");
     let early = why.contains("is running on").then(write_anew).flatten();

@@ -82,6 +82,18 @@ fn test_of_another_node_stands_in() {
 }
 
 #[test]
+fn storage_that_no_node_could_test_holds_a_container_back_until_one_can() {
+    let mut story = cluster();
+    let web = run_on_first(&mut story, spec("web"));
+    report(&mut story, N1, LateWrites::Unknown, false, &[(web, Epoch(1))]);
+    assert!(waits(&mut story, web));
+
+    report(&mut story, N2, LateWrites::Refused, true, &[]);
+    story.plan();
+    assert_eq!(story.on(web), Some(N2));
+}
+
+#[test]
 fn writable_folder_holds_a_container_back_until_the_risk_is_accepted() {
     for is_read_only in [false, true] {
         let mut story = cluster();

@@ -113,7 +113,10 @@ impl Device {
     /// Reads on one path after the other. The multipath device would wait for ever if it had none.
     pub fn on_any_path<T>(&self, read: impl Fn(&DevicePath) -> io::Result<T>) -> io::Result<T> {
         let mut result = Err(io::Error::other("no path is up"));
-        for path in self.running_paths().into_iter().filter(|path| !path.is_standby()) {
+        let mut paths = self.running_paths();
+        // A standby path tells only the keys.
+        paths.sort_by_cached_key(DevicePath::is_standby);
+        for path in paths {
             result = result.or_else(|_| read(&path));
         }
         result

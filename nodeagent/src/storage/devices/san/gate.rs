@@ -221,6 +221,10 @@ impl Array for RealArray {
         self.running_paths().into_iter().map(|path| path.name).collect()
     }
 
+    fn has_active_path(&mut self) -> bool {
+        self.running_paths().iter().any(|path| !path.is_standby())
+    }
+
     fn paths_without(&mut self, key: u64) -> Vec<(String, bool)> {
         let (before, mut now, mut lacking) = (self.paths.take(), BTreeMap::new(), Vec::new());
         for path in self.device.iter().flat_map(Device::paths) {
