@@ -219,8 +219,12 @@ fn of_migrations(state: &State) -> Vec<Alarm> {
 /// Returns the fencings and containers that wait until a person confirms that their node is off.
 pub fn waiting_for_you(state: &State) -> impl Iterator<Item = Alarm> {
     let fencing = |node: &Node| {
-        let text = AlarmText::new(format!("{} is silent and cannot be fenced without you", node.name))
-            .because(view::awaits_operator(state, node)?);
+        let fault = match node.health {
+            Health::Fencing { cause: FenceCause::RebootSeen { .. }, .. } => "has rebooted, and cannot return",
+            _ => "is silent and cannot be fenced",
+        };
+        let text =
+            AlarmText::new(format!("{} {fault} without you", node.name)).because(view::awaits_operator(state, node)?);
         Some(AlarmKind::AWAITS_OPERATOR.about(&node.name, text))
     };
     let kept = |node: &Node| {

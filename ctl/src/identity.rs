@@ -2,12 +2,14 @@
 //! members. Readable by its owner only.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use proto::v1;
+
+/// Space that is taken before the join, so that a full disk shows by then.
+const RESERVED_BYTES: usize = 4096;
 
 /// A file that is known to be writable before the node joins: the join takes effect once, and its secret is given once.
 pub struct IdentityFile {
@@ -26,11 +28,18 @@ impl IdentityFile {
             fs::create_dir_all(folder).with_context(what)?;
         }
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial);
-        Ok(IdentityFile { path: path.to_owned(), file: file.with_context(what)?, partial })
+        let place = IdentityFile { path: path.to_owned(), file: file.with_context(what)?, partial };
+        match place.file.write_all_at(&[b' '; RESERVED_BYTES], 0).and_then(|()| place.file.sync_all()) {
+            Ok(()) => Ok(place),
+            Err(error) => {
+                place.give_up();
+                Err(error).with_context(what)
+            }
+        }
     }
 
     /// Writes the identity in place of an older one. It is on the disk when this returns.
-    pub fn write(mut self, name: &str, reply: &v1::JoinReply) -> Result<()> {
+    pub fn write(self, name: &str, reply: &v1::JoinReply) -> Result<()> {
         let node: u64 = reply.node.trim_start_matches('n').parse().context("the node's id is not a number")?;
         let key = |certificate: &Vec<u8>| tls::PublicKey::of_certificate(certificate).map(|key| hex::encode(key.0));
         let authorities = reply.authorities.iter().map(key).collect::<Result<Vec<_>, _>>()?;
@@ -46,14 +55,15 @@ impl IdentityFile {
             identity["authorities"] = authorities.into();
         }
         let text = serde_json::to_string_pretty(&identity)? + "\n";
-        let stored = self.file.write_all(text.as_bytes()).and_then(|()| self.file.sync_all());
+        let stored = self.file.write_all_at(text.as_bytes(), 0).and_then(|()| self.file.set_len(text.len() as u64));
+        let stored = stored.and_then(|()| self.file.sync_all());
         let stored = stored.and_then(|()| fs::rename(&self.partial, &self.path));
         stored.with_context(|| format!("write the identity to {}", self.path.display()))
     }
 
     /// Removes the temporary file.
     pub fn give_up(self) {
-        // Ignored: a file that stays is empty, and the next join overwrites it.
+        // Ignored: a file that stays is blank, and the next join overwrites it.
         let _ = fs::remove_file(&self.partial);
     }
 }

@@ -118,6 +118,7 @@ impl ContainerService for Containers {
                 let container = request::container(state, "container", &asked.container)?;
                 let sight = sight(&active.handle);
                 let mut why = view::why(state, container, |node| sight(node).suspect);
+                why.lines.extend(view::awaited_proofs(state, container, |node| active.handle.has_power_switch(node)));
                 why.lines.extend(waits_for_node(&active.handle.status(), state, container));
                 why.lines.extend(active.hindrances.of_leases().remove(&container.id));
                 why.lines.splice(1..1, trouble_inside(active, state, container));

@@ -201,7 +201,7 @@ impl Examination {
         }
         let mut checks = Vec::new();
         if let Some(facts) = &node.facts {
-            checks.push(validation::node_class(&self.state, node));
+            checks.push(validation::node_class(&self.state, node, |node| self.active.handle.has_power_switch(node)));
             checks.push(validation::runtimes(name, &facts.runtimes, &facts.runtimes_refused));
         }
         let asked = Machine::Node(node);

@@ -99,6 +99,10 @@ impl AdmissionCheck {
         self.cover.borrow().gap.clone()
     }
 
+    pub fn has_power_switch(&self, node: &cluster::Node) -> bool {
+        self.fences.has_method_for(node)
+    }
+
     pub fn without_standby(&self) -> Arc<[NoStandby]> {
         Arc::clone(&self.cover.borrow().without_standby)
     }

@@ -341,6 +341,11 @@ impl Handle {
         self.admission_check.gap()
     }
 
+    /// Whether this member has a fence method for `node`.
+    pub fn has_power_switch(&self, node: &cluster::Node) -> bool {
+        self.admission_check.has_power_switch(node)
+    }
+
     /// Returns the guaranteed containers that no other node could take at the last check.
     pub fn without_standby(&self) -> Arc<[cluster::query::placement::NoStandby]> {
         self.admission_check.without_standby()

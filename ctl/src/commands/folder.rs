@@ -71,7 +71,7 @@ pub async fn run(session: &Session, command: Folder) -> Result<()> {
                 path,
                 mount_point: mount_point.unwrap_or_default(),
                 read_only,
-                accept_late_writes: accept_late_writes.unwrap_or(false),
+                accept_late_writes,
                 ..Default::default()
             };
             session.change(v1::RegisterFolderRequest { request_id, folder: Some(folder) }, &doing, &done).await?;
@@ -124,7 +124,7 @@ fn listed(folders: &[v1::Folder]) -> String {
         vec![
             folder.name.clone(),
             folder.path.clone(),
-            match (folder.read_only, folder.accept_late_writes) {
+            match (folder.read_only, folder.accept_late_writes()) {
                 (true, _) => "read-only",
                 (false, false) => "writable",
                 (false, true) => "writable, late writes accepted",

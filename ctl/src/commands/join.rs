@@ -184,7 +184,18 @@ impl Machine {
 
     /// A machine that is a node already has answered before.
     pub fn ask_about_pauses(&mut self) -> Result<()> {
-        if self.is_node() { Ok(()) } else { self.pauses.ask(&self.name()) }
+        if !self.is_node() {
+            return self.pauses.ask(&self.name());
+        }
+        if let Some(is_never_paused) = self.pauses.never_paused.take() {
+            let node = name_in(&self.identity).unwrap_or_else(|| self.name());
+            let revoke = if is_never_paused { "" } else { " --revoke" };
+            eprintln!(
+                "note: this machine is a node already, and keeps its first answer to --never-paused; to change that, run \
+                 `quoratectl node confirm-never-paused {node}{revoke}`"
+            );
+        }
+        Ok(())
     }
 
     pub fn host(&self) -> String {

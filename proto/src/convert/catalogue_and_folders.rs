@@ -48,10 +48,12 @@ pub(super) fn register_folder(folder: v1::Folder, state: &State) -> Result<Comma
     let path = without_last_slash(&folder.path);
     let mount_point =
         if folder.mount_point.is_empty() { path.clone() } else { without_last_slash(&folder.mount_point) };
-    let (name, accepts_late_writes) = (name("name", &folder.name)?, folder.accept_late_writes);
+    let name = name("name", &folder.name)?;
+    let existing = state.externals().folder(&name);
+    let accepts_late_writes = folder.accept_late_writes.unwrap_or(existing.is_some_and(|it| it.accepts_late_writes));
     let folder = Folder { name: name.clone(), path, mount_point, read_only: folder.read_only, accepts_late_writes };
     let otherwise_equal = Folder { accepts_late_writes: !accepts_late_writes, ..folder.clone() };
-    Ok(Command::Externals(match state.externals().folder(&name) == Some(&otherwise_equal) {
+    Ok(Command::Externals(match existing == Some(&otherwise_equal) {
         true => ExternalsCommand::ConfigureFolder { name, accepts_late_writes },
         false => ExternalsCommand::RegisterFolder(folder),
     }))
@@ -92,7 +94,7 @@ pub fn folder_spec(folder: &Folder) -> v1::Folder {
         path: folder.path.to_string(),
         mount_point: if folder.mount_point == folder.path { String::new() } else { folder.mount_point.to_string() },
         read_only: folder.read_only,
-        accept_late_writes: folder.accepts_late_writes,
+        accept_late_writes: folder.accepts_late_writes.then_some(true),
         ..v1::Folder::default()
     }
 }

@@ -244,16 +244,18 @@ fn a_fencing_that_waits_for_an_operator_says_so_of_the_node_and_of_what_was_ther
 #[test]
 fn a_container_on_a_node_that_time_cannot_fence_says_what_that_means() {
     let state = samples::state();
-    let why_on = |node: &Node| {
+    let why_with = |node: &Node, has_power_switch: bool| {
         let mut there = Container::clone(state.container(ContainerId(8)).expect("the one under `Run`"));
         let Placement::Assigned(assignment) = &mut there.placement else { panic!("{:?}", there.placement) };
         assignment.node = node.id;
-        view::why(&state, &there, |_| false).lines.join("\n")
+        view::awaited_proofs(&state, &there, |_| has_power_switch).join("\n")
     };
+    let why_on = |node: &Node| why_with(node, false);
     let known = state.nodes().filter(|node| node.facts.is_some() && !state.awaits_operator(node));
     let (safe, weak): (Vec<_>, Vec<_>) = known.partition(|node| state.lease_proves_end(node));
     assert!(!weak.is_empty() && !safe.is_empty());
     assert!(weak.iter().all(|node| why_on(node).contains("if it is lost, this waits for an operator")));
+    assert!(weak.iter().all(|node| why_with(node, true).contains("this waits for its power switch")));
     assert!(safe.iter().all(|node| !why_on(node).contains("if it is lost")));
 }
 

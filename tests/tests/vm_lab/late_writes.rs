@@ -64,31 +64,35 @@ const OVERWRITER: &str = r#"B=/bin/busybox
 
 pub fn new_volume_on_a_directory_is_an_image_and_plain_files_wait(lab: &VmLab) {
     lab.ctl(&format!("storage add folders --directory {}", nfs::mount_point(nfs::SPARE)));
-    lab.run_writer("fresh", "folders", "--preferred-owner node-1 --disk 128MiB");
-    let create = "container create plain --storage folders --template records --memory 64MiB --stop-grace 1s \
-                  --preferred-owner node-1 -- /bin/sh -c";
+    lab.run_writer("fresh", "folders", "--disk 128MiB");
+    let node = lab.node_of("fresh");
+    let create = format!(
+        "container create plain --storage folders --template records --memory 64MiB --stop-grace 1s \
+         --preferred-owner {node} -- /bin/sh -c"
+    );
     lab.try_words(&create.split_whitespace().chain([OVERWRITER]).collect::<Vec<_>>()).expect("it is created");
     // A volume that has plain files keeps them, as those of earlier releases do.
     let image = lab.image_of("plain", nfs::SPARE);
     let (volume, _) = image.split_once("/.quorate").expect("an image lies in the agent's folder");
     lab.server.run(&format!("mkdir -p {volume}; touch {volume}/table"));
     lab.ctl("container start plain --wait");
+    assert_eq!(lab.node_of("plain"), node);
     await_words(lab, "status", "plain cannot fail over");
     await_words(lab, "storage show folders", "late writes can damage the plain files of plain,");
 
     let epoch = lab.records.more("fresh", 10).epoch;
-    lab.node("node-1").cut(&BOTH);
+    lab.node(node).cut(&BOTH);
     lab.records.first("fresh", |ack| ack.epoch > epoch);
     await_words(lab, "container why plain", "its node may still send late writes");
     // Its heartbeats alone prove nothing, because its kernel still has those writes.
-    lab.node("node-1").heal(&[Network::Heartbeats]);
+    lab.node(node).heal(&[Network::Heartbeats]);
     hold(15);
     lab.server.run(&format!("[ ! -e {volume}/synced ]"));
 
-    lab.node("node-1").heal(&BOTH);
+    lab.node(node).heal(&BOTH);
     lab.server.run(&format!("until [ -e {volume}/synced ]; do sleep 1; done"));
-    lab.await_node("node-1");
-    lab.node("node-1").run("sync");
+    lab.await_node(node);
+    lab.node(node).run("sync");
     assert_eq!(lab.server.run(&format!("sort -u {volume}/table")), "NEW\n");
     assert_eq!(lab.faults("fresh", nfs::SPARE), NO_FAULTS);
 }

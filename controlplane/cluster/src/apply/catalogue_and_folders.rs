@@ -48,7 +48,7 @@ impl Step<'_> {
                     return Ok(Done::Nothing);
                 }
                 folder.accepts_late_writes = *accepts_late_writes;
-                ExternalsEvent::FolderChanged { name: name.clone() }
+                ExternalsEvent::FolderChanged { name: name.clone(), accepts_late_writes: *accepts_late_writes }
             }
             ExternalsCommand::RemoveFolder { name } => {
                 self.state.externals().folder(name).ok_or_else(|| not_found(Kind::Folder, name))?;

@@ -190,7 +190,12 @@ impl Step<'_> {
         let settings = storage.settings.changed_by(change);
         if settings != storage.settings {
             self.state.put_storage(Storage { settings, ..storage });
-            self.events.extend(known.map(|_| Event::StorageChanged { name: name.clone() }));
+            let StorageSettings { aborts_writes, accepts_late_writes, .. } = *change;
+            self.events.extend(known.map(|_| Event::StorageChanged {
+                name: name.clone(),
+                aborts_writes,
+                accepts_late_writes,
+            }));
         }
         if change.accepts_late_writes == Some(true) {
             self.release_unexposed();

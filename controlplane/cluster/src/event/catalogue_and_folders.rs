@@ -18,7 +18,7 @@ pub enum ExternalsEvent {
     Leased { container: ContainerId, name: Name, network: Name, address: Address, former: Option<Address> },
     DefaultNetworkSet { name: Option<Name> },
     NameServiceSet { network: Name },
-    FolderChanged { name: Name },
+    FolderChanged { name: Name, accepts_late_writes: bool },
 }
 
 use ExternalsEvent::*;
@@ -56,7 +56,8 @@ impl fmt::Display for ExternalsEvent {
             CatalogueSet { url } if url.is_empty() => f.write_str("the catalogue of templates was removed"),
             CatalogueSet { url } => write!(f, "the catalogue of templates is {url}"),
             FolderRegistered { name } => write!(f, "folder {name} registered"),
-            FolderChanged { name } => write!(f, "folder {name} has new settings"),
+            FolderChanged { name, accepts_late_writes: true } => write!(f, "late writes to folder {name} are accepted"),
+            FolderChanged { name, .. } => write!(f, "late writes to folder {name} are no longer accepted"),
             FolderRemoved { name } => write!(f, "folder {name} removed"),
             DefaultNetworkSet { name: Some(name) } => write!(f, "the default network is {name}"),
             DefaultNetworkSet { name: None } => f.write_str("no network is the default any more"),

@@ -481,8 +481,13 @@ pub enum Event {
     #[serde(rename = "Site")] // as in the stored events
     Externals(ExternalsEvent),
     Shutdown(ShutdownEvent),
+    /// It has the choices of an admin that take a risk.
     StorageChanged {
         name: Name,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        aborts_writes: Option<bool>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        accepts_late_writes: Option<bool>,
     },
     Repair(RepairEvent),
     #[serde(rename = "SiteChange")] // `Externals` has the name `Site`

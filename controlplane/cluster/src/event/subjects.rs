@@ -186,7 +186,7 @@ impl Event {
                 members.map(|id| object("member", &names.member_name(*id))).collect()
             }
             StorageRegistered { name }
-            | StorageChanged { name }
+            | StorageChanged { name, .. }
             | StorageRemoved { name }
             | StorageLost { storage: name, .. }
             | StorageBack { storage: name, .. }
@@ -208,7 +208,7 @@ impl Event {
             }
             Externals(
                 ExternalsEvent::FolderRegistered { name }
-                | ExternalsEvent::FolderChanged { name }
+                | ExternalsEvent::FolderChanged { name, .. }
                 | ExternalsEvent::FolderRemoved { name },
             ) => {
                 vec![object("folder", name)]

@@ -12,7 +12,10 @@ use crate::model::resources::rounded_size;
 
 /// Returns what an operator must do to end the wait.
 pub fn confirm_down(node: &Name) -> String {
-    format!("when the machine is certainly off, run `quoratectl node confirm-down {node} --i-verified --reason \"…\"`")
+    format!(
+        "when the machine is certainly off, or has been rebooted since, run `quoratectl node confirm-down {node} \
+         --i-verified --reason \"…\"`"
+    )
 }
 
 fn list(ids: &[MemberId], names: &impl Names) -> String {
@@ -196,7 +199,12 @@ impl Tell for Event {
             TemplateRegistered { name, version } => write!(f, "template {name} {version} registered"),
             TemplateRemoved { name } => write!(f, "template {name} removed"),
             StorageRegistered { name } => write!(f, "storage {name} registered"),
-            StorageChanged { name } => write!(f, "the settings of storage {name} were changed"),
+            StorageChanged { name, aborts_writes, accepts_late_writes } => {
+                write!(f, "the settings of storage {name} were changed")?;
+                let risks = [("array-aborts-writes", aborts_writes), ("accept-late-writes", accepts_late_writes)];
+                let mut given = risks.into_iter().filter_map(|(option, is_on)| Some((option, (*is_on)?)));
+                given.try_for_each(|(option, is_on)| write!(f, ": --{option} {}", if is_on { "on" } else { "off" }))
+            }
             StorageRemoved { name } => write!(f, "storage {name} removed"),
             NetworkRegistered { name } => write!(f, "network {name} registered"),
             NetworkRemoved { name } => write!(f, "network {name} removed"),

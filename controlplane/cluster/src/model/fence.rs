@@ -129,6 +129,9 @@ impl fmt::Display for Proof {
             Proof::LeaseOver { voters, waited } => {
                 write!(f, "lease over at {} voters, waited {waited}", voters.len())
             }
+            Proof::Confirmed { method, evidence } if evidence.is_empty() => {
+                write!(f, "{method} confirmed that it is off")
+            }
             Proof::Confirmed { method, evidence } => write!(f, "{method} confirmed: {evidence}"),
             Proof::Operator { reason } => write!(f, "confirmed by an operator: {reason}"),
             Proof::Left => f.write_str("left gracefully"),

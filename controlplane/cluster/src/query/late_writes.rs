@@ -38,7 +38,7 @@ impl Exposure {
             Exposure::Storage(name) => ("", "storage", name),
             Exposure::PlainFiles(name) => ("move the container to a storage with images, ", "storage", name),
             Exposure::Untested(name) => ("let the nodes write there, ", "storage", name),
-            Exposure::Folder(name) => ("mount it read-only, ", "folder", name),
+            Exposure::Folder(name) => ("restart the container with a read-only mount, ", "folder", name),
         };
         format!(
             "{avoidance}set up a power switch, or accept the risk with `quoratectl {noun} set {name} \

@@ -341,7 +341,10 @@ async fn confirm_down(session: &Session, asked: ConfirmDown) -> Result<()> {
     let request = v1::ConfirmDownRequest { request_id: String::new(), node: node.clone(), incarnation, reason };
     let which = if session.is_wide() { format!(", incarnation {incarnation},") } else { String::new() };
     let done = format!("{node}{which} is confirmed down; its containers start elsewhere");
-    session.change(request, &format!("confirm that {node} is down"), &done).await
+    // For a node that counts as up, the answer takes a lease.
+    let change = session.client.ask_slowly(request).await.with_context(|| format!("confirm that {node} is down"))?;
+    session.print_change(&change, &done);
+    Ok(())
 }
 
 fn health(node: &v1::Node) -> String {

@@ -123,6 +123,23 @@ pub fn awaits_operator(state: &State, node: &Node) -> Option<String> {
     })
 }
 
+/// Returns why the end of its node's lease would not be enough for a failover of `container`.
+pub fn awaited_proofs(state: &State, container: &Container, has_power_switch: impl Fn(&Node) -> bool) -> Vec<String> {
+    let Some(node) = container.assignment().and_then(|held| state.node(held.node)) else { return Vec::new() };
+    let (name, class, has_power_switch) = (&node.name, state.fencing_class(node), has_power_switch(node));
+    let awaited = if has_power_switch { "its power switch" } else { "an operator" };
+    let mut lines = Vec::new();
+    if !class.lease_proves_end() && !state.awaits_operator(node) {
+        let why = state.class_reason(node);
+        lines.push(format!("{name} is fencing class {class} ({why}): if it is lost, this waits for {awaited}"));
+    }
+    if let Some(exposure) = cluster::query::late_writes::exposure(state, container) {
+        let remedy = if has_power_switch { "its power switch gives that".to_owned() } else { exposure.remedy() };
+        lines.push(format!("{}, so a failover needs a proof that its node is off; {remedy}", exposure.cause()));
+    }
+    lines
+}
+
 /// Returns what to do about containers that a fenced incarnation of `node` may have kept running, or whose late writes
 /// it may still send; `None` if there are none.
 pub fn kept_containers(state: &State, node: &Node) -> Option<cluster::AlarmText> {
@@ -423,16 +440,6 @@ pub fn why(state: &State, of: &Container, suspect: impl Fn(NodeId) -> bool) -> v
     }
     if let Some(held) = of.assignment().filter(|held| matches!(held.order, Order::AwaitingReceipt { .. })) {
         lines.extend(state.node(held.node).and_then(|node| kept_containers(state, node)).map(|text| text.to_string()));
-    }
-    let weak =
-        |node: &&std::sync::Arc<Node>| !state.fencing_class(node).lease_proves_end() && !state.awaits_operator(node);
-    if let Some(node) = of.assignment().and_then(|held| state.node(held.node)).filter(weak) {
-        let (name, class, why) = (&node.name, state.fencing_class(node), state.class_reason(node));
-        lines.push(format!("{name} is fencing class {class} ({why}): if it is lost, this waits for an operator"));
-    }
-    if let Some(exposure) = cluster::query::late_writes::exposure(state, of) {
-        let (cause, remedy) = (exposure.cause(), exposure.remedy());
-        lines.push(format!("{cause}, so a failover needs a proof that its node is off; {remedy}"));
     }
     lines.extend(failures::pauses(state, of));
     lines.extend(storages::loss(state, of));

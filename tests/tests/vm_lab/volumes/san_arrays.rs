@@ -16,9 +16,14 @@ fn standby_paths_are_accepted_and_take_over(lab: &VmLab) {
         echo {STANDBY} >second/alua_access_state"
     ));
     for node in NODES {
-        lab.node(node).run(
-            "until grep -q standby /sys/block/sd*/device/access_state; do iscsiadm -m session --rescan; sleep 1; done",
-        );
+        // The kernel and multipathd ask for the array's groups only when they find a LUN.
+        lab.node(node).run(&format!(
+            "echo 1 | tee /sys/class/scsi_device/*:1/device/delete
+            while multipath -l | grep -q bbbb; do sleep 1; done
+            iscsiadm -m session --rescan
+            until [ $(multipath -ll | grep -c ':1 .* active ') = 2 ] && [ -e {SPARE_LUN} ]; do sleep 1; done
+            grep -q standby /sys/block/sd*/device/access_state"
+        ));
     }
     copy_templates(lab, "spare");
     assert_says(&lab.ctl(&format!("storage add spare --size 128MiB --device {SPARE_LUN}")), "2 of 2 up");

@@ -21,9 +21,9 @@ const STEPS: [(&str, Work, &str); 11] = [
     ("growth-is-half-done", Work::Growth, "logs 'resizing filesystem'; sleep 1"),
     ("growth-is-done", Work::Growth, "logs 'resized filesystem'"),
     ("snapshot-needs-room", Work::Snapshot, "logs 'resizing filesystem'; sleep 1"),
-    ("snapshot-copies", Work::Snapshot, r#"await compgen -G "$volume.snapshots/*.*/*""#),
-    ("snapshot-is-renamed", Work::Snapshot, r#"await compgen -G "$volume.snapshots/+([0-9])""#),
-    ("restore-copies", Work::Restore, r#"await compgen -G "$volume.new/*""#),
+    ("snapshot-copies", Work::Snapshot, r#"await exists "$volume.snapshots/*.*/*""#),
+    ("snapshot-is-renamed", Work::Snapshot, r#"await exists "$volume.snapshots/+([0-9])""#),
+    ("restore-copies", Work::Restore, r#"await exists "$volume.new/*""#),
     ("restore-swaps", Work::Restore, "await test -e $volume.new; await test ! -e $volume.new"),
     ("move-copies-ahead", Work::Move, "await runs rsync"),
     ("move-copies-the-rest", Work::Move, "await eval '! runs records'; await runs rsync"),
@@ -34,6 +34,7 @@ const STEPS: [(&str, Work, &str); 11] = [
 const WATCHER: &str = r#"shopt -s extglob dotglob; set +e; exec 9<> <(:)
     logs() { grep -qm1 "$1" < <(dmesg --follow-new); }
     await() { until "$@"; do read -t 0.02 -u 9; done; }
+    exists() { set -- $1; [ -e "$1" ]; }
     runs() { for name in /proc/[0-9]*/comm; do read name <$name && [ "$name" = $1 ] && return; done; false; }"#;
 
 /// The storage of the containers, and the one to which they move.

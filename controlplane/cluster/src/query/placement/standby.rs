@@ -104,7 +104,9 @@ fn needs_person(
         let remedy = "run `quoratectl container set NAME --on-quorum-loss stop --now`";
         Some(format!("it keeps running without a majority, and its node has no power switch; {remedy}"))
     } else {
-        let exposure = exposure(state, container)?;
+        // A group that shares a node fails over only as a whole.
+        let group = state.shared_group_of(container).into_iter().flat_map(|group| state.group_members(&group.name));
+        let exposure = [container].into_iter().chain(group.map(|it| &**it)).find_map(|it| exposure(state, it))?;
         Some(format!("{}, so it would wait for a proof that its node is off; {}", exposure.cause(), exposure.remedy()))
     }
 }

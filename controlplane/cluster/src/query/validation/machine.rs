@@ -69,13 +69,16 @@ pub fn storage(subject: &str, found: Result<Span, &str>) -> Check {
 }
 
 /// Judges whether containers of a node can be ended for certain.
-pub fn node_class(state: &State, node: &Node) -> Check {
+pub fn node_class(state: &State, node: &Node, has_power_switch: impl Fn(&Node) -> bool) -> Check {
     let (check, class) = (Check::new("fencing-class", node.name.as_str(), "F1 or better"), state.fencing_class(node));
     if class.lease_proves_end() {
         return check.good(class.to_string());
     }
+    if has_power_switch(node) {
+        return check.good(format!("{class}, with a power switch"));
+    }
     let remedy = match state.pausing_hypervisor(node) {
-        Some(_) => state.remedy_for_pauses(|_| false),
+        Some(_) => state.remedy_for_pauses(has_power_switch),
         None => "repair what is named, or set up a power switch".to_owned(),
     };
     check.bad(
