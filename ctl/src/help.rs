@@ -95,6 +95,7 @@ const RARE_OPTIONS: &[(&[&str], &str, &str)] = &[
     (STORAGE, "Mirrors", "first-port replace-after encrypt"),
     (STORAGE, "Ceph", "ceph-user ceph-config"),
     (STORAGE, "Image files", "multi-mount-protection"),
+    (STORAGE, "Risks", "array-aborts-writes accept-late-writes"),
     (&["network add"], "Special networks", "vlan mtu strict search-domain"),
     (&["network set"], "Special networks", "vlan mtu search-domain"),
     (&["template import"], "Checks", "digest leave-out refuse"),

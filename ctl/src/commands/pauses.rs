@@ -7,7 +7,7 @@ use clap::Args;
 
 #[derive(Args, Clone)]
 pub struct NeverPaused {
-    /// Confirm that no hypervisor ever pauses or suspends this machine. Otherwise the containers of a virtual machine fail
+    /// Confirm that no hypervisor ever pauses this machine; otherwise the containers of a virtual machine fail
     /// over only after a power switch or a person has confirmed that it is off [default: ask on a virtual machine]
     #[arg(
         long,
@@ -17,7 +17,8 @@ pub struct NeverPaused {
         require_equals = true,
         default_missing_value = "yes",
         value_parser = clap::builder::BoolishValueParser::new(),
-        hide_possible_values = true
+        hide_possible_values = true,
+        hide_env = true
     )]
     pub never_paused: Option<bool>,
 }

@@ -91,12 +91,12 @@ pub enum Storage {
         /// Send the traffic of an encrypted mirror through the first of these subnets that both nodes have, or `none`
         #[arg(long, value_name = "SUBNET,…", value_parser = encryption::networks, group = "settings")]
         network: Option<v1::MirrorNetworks>,
-        /// Let containers on a SAN fail over without the wait of 60 s, because its array is known to end all writes of a
-        /// node before it confirms PREEMPT AND ABORT; otherwise synced data can be overwritten [default: off]
+        /// Trust a SAN, and spare a failover its 60 s; unless the array ends all writes of a node before it confirms
+        /// PREEMPT AND ABORT, synced data can be overwritten [default: off]
         #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true, group = "settings")]
         array_aborts_writes: Option<bool>,
-        /// Let containers on a shared file system fail over without a proof that their old node is off, although its late
-        /// writes can damage their files [default: off]
+        /// Fail over at the risk of damaged files; containers on a shared file system then need no proof that their old
+        /// node is off [default: off]
         #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true, group = "settings")]
         accept_late_writes: Option<bool>,
         #[command(flatten)]

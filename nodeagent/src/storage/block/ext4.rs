@@ -375,6 +375,8 @@ mod tests {
         bytes[0x38..0x3A].copy_from_slice(&MAGIC.to_le_bytes());
         bytes[0x4..0x8].copy_from_slice(&65_536_u32.to_le_bytes());
         bytes[0x18] = 2;
+        assert!(Superblock::parse(&bytes).is_some_and(|found| !found.closed), "it is mounted without a journal");
+        bytes[0x3A] = VALID;
         let mut found =
             Superblock { closed: true, faulty: false, protected: false, block_bytes: 4096, blocks: 65_536, uuid: 0 };
         assert_eq!(Superblock::parse(&bytes), Some(found));

@@ -44,6 +44,9 @@ fn opened(release: &Release) -> Cluster {
         status["members"].as_array().is_some_and(|all| all.iter().all(|other| other["reachable"] == true))
     };
     until_so("the members reach each other", || cluster.members.iter().all(reaches_all));
+    // The changelog asks for this step, because the nodes were virtual machines.
+    let confirm = ["node", "confirm-never-paused", "--all", "--server", &cluster.members[0].api];
+    until_so("the feature level is raised", || run("quoratectl", &confirm, &[]).code == Some(0));
     // The first member is asked for its status. As the leader it would soon suspect the nodes, which are off.
     until_so("another member leads", || {
         let follows = cluster.leader() != 0;

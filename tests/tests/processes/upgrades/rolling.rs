@@ -8,7 +8,7 @@ use tests::nemesis::checker::{missing, single_writer};
 use tests::nemesis::clients::{Clients, SHARED, held, keys, object};
 use tests::processes::{Cluster, Machine, Programs, not_run, number, run, until, until_so};
 
-use super::clients::{Interface, answers_hold, changes_are_taken};
+use super::clients::{Interface, answers_hold, changes_are_taken, told};
 use super::{Release, last, systems};
 use crate::epoch;
 
@@ -48,6 +48,8 @@ fn cluster_is_replaced_program_by_program() {
             answers_hold(&release.programs, &cluster.members[machine]);
         }
         until_so("every member reads what is new", || level(&cluster) == u64::from(proto::FEATURE_LEVEL));
+        // The changelog asks for this step if the nodes are virtual machines.
+        told(&Programs::default(), &cluster.members[0], "node confirm-never-paused --all");
         assert_eq!(cluster.read("/v1/cluster")["version"], env!("CARGO_PKG_VERSION"));
         until_so("every agent shows its new version, under its old registration", || {
             let is_new = |node: &serde_json::Value| {

@@ -420,7 +420,7 @@ mod tests {
             let [mark, pool, user, config] = ["", "containers", "quorate", config].map(str::to_owned);
             let (cluster, run_dir, storage) = (ClusterId(1), PathBuf::new(), Name::new("own").unwrap());
             let advice = Rbd { cluster, run_dir, storage, mark, pool, user, config }.key_refused().to_string();
-            assert!(advice.ends_with(&format!(" /etc/ceph/{ceph}.client.quorate.keyring")), "{advice}");
+            assert!(advice.contains(&format!(" /etc/ceph/{ceph}.client.quorate.keyring. ")), "{advice}");
         }
     }
 
