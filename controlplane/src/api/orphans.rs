@@ -21,7 +21,8 @@ use crate::member::ActiveMember;
 use crate::rpc::error;
 use crate::rpc::gateway::Failure;
 
-/// Time limit for the takeover of a LUN. It covers the wait of 60 s after the old keys are preempted, even if that begins twice.
+/// Time limit for the takeover of a LUN. It covers the wait of 60 s after the old keys are preempted, even if that
+/// begins twice.
 const LABELS_READ_WITHIN: Duration = Duration::from_secs(150);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 

@@ -31,8 +31,8 @@ pub enum Folder {
         /// Let no container write there
         #[arg(long)]
         read_only: bool,
-        /// Let containers that write there fail over without a proof that their old node is off; its late writes can then
-        /// damage the files [default: off]
+        /// Let containers that write there fail over without a proof that their old node is off; its late writes can
+        /// then damage the files [default: off]
         #[arg(long, value_name = "on|off", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
         accept_late_writes: Option<bool>,
     },
@@ -40,8 +40,8 @@ pub enum Folder {
     Set {
         /// Name of the folder
         name: String,
-        /// Let containers that write there fail over without a proof that their old node is off; its late writes can then
-        /// damage the files
+        /// Let containers that write there fail over without a proof that their old node is off; its late writes can
+        /// then damage the files
         #[arg(long, required = true, action = clap::ArgAction::Set, value_name = "on|off", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
         accept_late_writes: bool,
     },

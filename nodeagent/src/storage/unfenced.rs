@@ -1,6 +1,6 @@
-//! Keeps the notes behind the cluster's rule about late writes. An ended workload may have left writes in this kernel for
-//! a shared file system that would take them at any later time. So its stop counts only after they are written.
-//! The cluster also needs to know which programs have no such writes, because their volume is an image.
+//! Keeps the notes behind the cluster's rule about late writes. An ended workload may have left writes in this kernel
+//! for a shared file system that would take them at any later time. So its stop counts only after they are written. The
+//! cluster also needs to know which programs have no such writes, because their volume is an image.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

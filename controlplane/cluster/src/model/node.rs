@@ -154,7 +154,8 @@ impl Node {
         }
     }
 
-    /// Returns the class that its guard reaches. [`State::fencing_class`](crate::State::fencing_class) is the one that counts.
+    /// Returns the class that its guard reaches. [`State::fencing_class`](crate::State::fencing_class) is the one that
+    /// counts.
     pub fn reported_class(&self) -> FencingClass {
         self.facts.as_ref().map_or(FencingClass::F0, |facts| facts.class)
     }

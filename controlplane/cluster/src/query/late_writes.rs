@@ -1,6 +1,6 @@
-//! Finds the containers whose late writes nothing would refuse. The end of a lease stops their processes, but the kernel
-//! of a node that is cut off sends what they have left as soon as it can. So they fail over only after a proof that the
-//! machine is off or has written everything, unless an admin has accepted the risk.
+//! Finds the containers whose late writes nothing would refuse. The end of a lease stops their processes, but the
+//! kernel of a node that is cut off sends what they have left as soon as it can. So they fail over only after a proof
+//! that the machine is off or has written everything, unless an admin has accepted the risk.
 
 use crate::level::V0_7;
 use crate::model::container::{Container, ContainerSpec};

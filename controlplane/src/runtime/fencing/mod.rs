@@ -128,7 +128,8 @@ impl Fences {
     }
 }
 
-/// Whether this member leads, and the fencing of this incarnation is still open or containers wait for a stronger proof.
+/// Whether this member leads, and the fencing of this incarnation is still open or containers wait for a stronger
+/// proof.
 fn is_open(target: &Target, handle: &Handle) -> bool {
     let view = handle.view();
     let Some((state, node)) = view.state.as_ref().and_then(|state| Some((state, state.node(target.node)?))) else {

@@ -83,7 +83,8 @@ pub enum Node {
     },
     /// Confirms that a machine is off, so that its containers can start elsewhere
     ConfirmDown(ConfirmDown),
-    /// Confirms that no hypervisor ever pauses these machines, so that their containers fail over without a power switch
+    /// Confirms that no hypervisor ever pauses these machines, so that their containers fail over without a power
+    /// switch
     #[command(
         after_help = "The containers of a paused or suspended machine start on other nodes, and run twice when it continues. Many \
                       hypervisors pause a machine for a snapshot with memory, for some backups, and when its disk is full."

@@ -1,6 +1,6 @@
 //! Notices that a hypervisor has paused this machine. All clocks of the kernel stop in such a pause, but the emulated
-//! real-time clock follows the host. It counts whole seconds, and somebody may set it, so it can only end a lease early,
-//! and proves nothing.
+//! real-time clock follows the host. It counts whole seconds, and somebody may set it, so it can only end a lease
+//! early, and proves nothing.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;

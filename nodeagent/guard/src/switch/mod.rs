@@ -410,7 +410,8 @@ impl Switch {
         }
     }
 
-    /// Latches, ends or serves one entry. `pause_ns` has passed for the members, but not here. Returns when to look again.
+    /// Latches, ends or serves one entry. `pause_ns` has passed for the members, but not here. Returns when to look
+    /// again.
     fn look_at(&mut self, index: usize, at: usize, pause_ns: u64) -> u64 {
         let never = u64::MAX;
         let Some(state) = self.slot.entry_state(at) else { return never };

@@ -197,8 +197,8 @@ impl EarlierKeys {
     }
 
     /// Whether a write of an earlier holder may still be inside the array, which a confirmed preempt does not rule out.
-    /// `is_unmounted`: the file system was closed cleanly, which is the last write of its holder. That says nothing about a
-    /// later holder, which may have been lost in its first write.
+    /// `is_unmounted`: the file system was closed cleanly, which is the last write of its holder. That says nothing
+    /// about a later holder, which may have been lost in its first write.
     pub fn may_write_late(&self, is_unmounted: bool) -> bool {
         self.removed.iter().any(|key| *key != self.first || !is_unmounted)
     }

@@ -1,5 +1,5 @@
-//! Sends one SCSI command on one path, by `SG_IO`. Unlike with the kernel's calls for reservations, the command is never
-//! repeated, and a time-out cannot pass for a refusal. Source: scsi/sg.h.
+//! Sends one SCSI command on one path, by `SG_IO`. Unlike with the kernel's calls for reservations, the command is
+//! never repeated, and a time-out cannot pass for a refusal. Source: scsi/sg.h.
 
 use std::ffi::c_void;
 use std::fs::File;

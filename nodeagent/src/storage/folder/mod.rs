@@ -56,8 +56,8 @@ pub(super) struct Folder {
 /// Which volumes are image files.
 #[derive(Clone, Copy)]
 pub(super) enum Images {
-    /// New ones on NFS, where only images refuse late writes, and those of systems whose files could not be shown as those of
-    /// their own users otherwise.
+    /// New ones on NFS, where only images refuse late writes, and those of systems whose files could not be shown as
+    /// those of their own users otherwise.
     WhereNeeded,
     Always {
         bytes: u64,
@@ -137,8 +137,8 @@ impl Folder {
             |error: &io::Error| matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
         let (is_fenced, writes) = match self.is_shared.then(|| self.storages.late_writes.of(self.layout.path())) {
             None => (false, Writes::Local),
-            // A container that has run before must still start there. The cluster goes by the tests of the other nodes, so
-            // this one sets the fence up without relying on it.
+            // A container that has run before must still start there. The cluster goes by the tests of the other nodes,
+            // so this one sets the fence up without relying on it.
             Some(Err(error)) if is_full(&error) => (self.is_on_nfs(), Writes::Unfenced),
             Some(probed) => match probed.step(format_args!("probe storage {} for late writes", self.name))? {
                 LateWrites::Refused => (true, Writes::Fenced),

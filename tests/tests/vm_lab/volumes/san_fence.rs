@@ -231,8 +231,8 @@ fn write_is_stalled_inside_the_array(lab: &VmLab) {
     takeover.judge();
 }
 
-/// One block of the LUN gets a slow way and a fast one, so that a later write can overtake one that hangs. LIO confirms the
-/// preempt of a node without the reservation at once.
+/// One block of the LUN gets a slow way and a fast one, so that a later write can overtake one that hangs. LIO confirms
+/// the preempt of a node without the reservation at once.
 fn stuck_write_lands_before_the_successor_starts(lab: &VmLab) {
     let holds_reservation = lab.server.run(&format!("cat {RESERVATIONS}/res_holder")).contains("test:2");
     let victim = NODES[usize::from(holds_reservation)];
@@ -301,7 +301,8 @@ fn array_loses_power_right_after_the_preempt(lab: &VmLab) {
     takeover.judge();
 }
 
-/// Without the ACLs that the guide asks for, a saved key returns only when its own node logs in. So nobody can preempt it.
+/// Without the ACLs that the guide asks for, a saved key returns only when its own node logs in. So nobody can preempt
+/// it.
 fn array_hides_the_key_of_a_node_that_is_cut_off(lab: &VmLab) {
     let takeover = Takeover::after(lab, "hidden", "", |node| {
         lab.server.run("touch /var/target/without-acls; sync");

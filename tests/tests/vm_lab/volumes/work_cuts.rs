@@ -1,6 +1,6 @@
 //! A node loses its power at each step of a growth, a snapshot, a restore and a move between storages. The node itself
-//! watches for the step, because some last only milliseconds. Afterwards the volume must mount without a repair, and have
-//! its file with the right checksum, and every record. `QUORATE_STORY` selects steps by their name.
+//! watches for the step, because some last only milliseconds. Afterwards the volume must mount without a repair, and
+//! have its file with the right checksum, and every record. `QUORATE_STORY` selects steps by their name.
 
 use tests::vm_lab::san::SPARE_LUN;
 use tests::vm_lab::{nfs, storage};

@@ -20,14 +20,14 @@ use crate::host::error::Step as _;
 use crate::host::files::make_folder;
 use crate::storage::error::Result;
 
-/// Interval of stamps while copies are written. Each becomes an entry of the log, so they are rarer while every copy has a
-/// current peer: an image can then do harm only if both nodes are lost together.
+/// Interval of stamps while copies are written. Each becomes an entry of the log, so they are rarer while every copy
+/// has a current peer: an image can then do harm only if both nodes are lost together.
 const EVERY_ALONE: Duration = Duration::from_secs(3);
 const EVERY_PAIRED: Duration = Duration::from_secs(15);
 const SECTOR_BYTES: usize = 512;
 
-/// The last stamp that this agent has written to a disk, when, and [`Activity::written`] before it. It is locked while the
-/// disk is read and stamped.
+/// The last stamp that this agent has written to a disk, when, and [`Activity::written`] before it. It is locked while
+/// the disk is read and stamped.
 type LastStamp = Mutex<Option<(u64, Instant, u64)>>;
 
 /// What the copies of this node do.

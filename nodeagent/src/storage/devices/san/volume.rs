@@ -27,8 +27,8 @@ pub struct Volume<'a> {
 }
 
 impl Volume<'_> {
-    /// Returns the device of its file system, which has `bytes` if its extents allow that, and what the device has beyond
-    /// those. Formats a new volume.
+    /// Returns the device of its file system, which has `bytes` if its extents allow that, and what the device has
+    /// beyond those. Formats a new volume.
     pub fn open(&self, bytes: u64) -> Result<(PathBuf, u64)> {
         let grant = &self.held.grant;
         if grant.extents.is_empty() {
@@ -46,7 +46,8 @@ impl Volume<'_> {
         self.complete_labels(&slots, present_bytes)?;
 
         let (device, bytes) = (mapper::create(&self.device)?, bytes.min(self.capacity()).max(present_bytes));
-        // After a power cut, only the journal may know that the file system has grown, and its replay needs those blocks.
+        // After a power cut, only the journal may know that the file system has grown, and its replay needs those
+        // blocks.
         let needs_replay = superblock.is_some_and(|it| !it.closed);
         let spare_bytes = if needs_replay { self.capacity() - bytes } else { 0 };
         self.map(bytes + spare_bytes)?;
