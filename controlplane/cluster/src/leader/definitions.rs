@@ -128,8 +128,13 @@ fn places(state: &State, container: &Container) -> Vec<(StorageLocation, u64)> {
     }
     if let Some(lun) = state.lun(&storage.name) {
         // Only the holder of a volume writes to it. Another node may have done so since this one last had it.
-        let has_labels = lun.volume(container.id.into()).is_some_and(|volume| volume.labelled > 0);
-        let node = volumes::reader(state, Owner::Container(container)).filter(|_| has_labels);
+        let Some(volume) = lun.volume(container.id.into()).filter(|volume| volume.labelled > 0) else {
+            return Vec::new();
+        };
+        // A write would fail while a start waits for the volume, and delay the other definitions of that node.
+        let holder = volume.hold.and_then(|hold| lun.key(hold.key)?.node);
+        let is_awaited = |node: NodeId| container.assignment().is_some() && holder.is_some_and(|holder| holder != node);
+        let node = volumes::reader(state, Owner::Container(container)).filter(|node| !is_awaited(*node));
         return node.map(|node| ((storage.name.clone(), Some(node)), container.epoch.0)).into_iter().collect();
     }
     // A copy has its folder, and an agent that can write there, once its disk is known.

@@ -278,9 +278,6 @@ fn stuck_write_lands_before_the_successor_starts(lab: &VmLab) {
     assert_says(&why, "60 s to pass");
     node.heal(&BOTH);
     lab.await_key(OWN, victim, |new| new != key);
-    // A delayed change of its definition would look like a late write in the next story.
-    lab.ctl("container delete stuck --wait");
-    lab.ctl(&format!("storage discard {OWN} --all"));
 }
 
 /// Without `chattr +S`, which the guide asks for, the array comes back with an older or an empty file of keys.
