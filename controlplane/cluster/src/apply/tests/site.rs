@@ -26,9 +26,10 @@ fn site() -> TestCluster {
 
 /// The node finds everything in order, except for `change`.
 fn reports(story: &mut TestCluster, node: NodeId, change: impl FnOnce(&mut NodeReport)) {
+    let storage = StorageFinding { late_writes: LateWrites::Refused, ..StorageFinding::default() };
     let mut report = NodeReport {
         feature_level: level::SITE,
-        storages: Arc::new([(name("shared"), StorageFinding::default())].into()),
+        storages: Arc::new([(name("shared"), storage)].into()),
         networks: Arc::new([(name("lan"), "".into())].into()),
         test_frames: Arc::new([(name("lan"), true)].into()),
         ..NodeReport::default()
