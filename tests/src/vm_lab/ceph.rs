@@ -77,9 +77,10 @@ impl Ceph {
         format!("[global]\nfsid = {FSID}\nmon_host = [v2:{address}:3300,v1:{address}:6789]\n")
     }
 
-    /// Returns the keyring of a node, with the rights that the manual names.
+    /// Returns the keyring of a node, with the rights that the manual names, unless a test has changed them.
     pub fn client_keyring(&self) -> String {
-        self.run(&format!("ceph auth get-or-create client.quorate mon 'profile rbd' osd 'profile rbd pool={POOL}'"))
+        let create = format!("ceph auth get-or-create client.quorate mon 'profile rbd' osd 'profile rbd pool={POOL}'");
+        self.run(&format!("ceph auth get client.quorate 2>/dev/null || {create}"))
     }
 
     fn command(&self, script: &str) -> Command {
