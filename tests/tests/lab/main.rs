@@ -58,6 +58,7 @@ fn timed_node_loses_its_power_and_twenty_containers_come_back_elsewhere() {
 
         let cut = now_ns();
         lab.dev("kill", &["node-1"]);
+        let cutting = Duration::from_nanos(now_ns() - cut);
         assert_eq!(lab.recorders_on("node-1"), [], "no power, no processes");
         assert_eq!(lab.mounts_of("node-1"), Vec::<String>::new(), "no power, no mounts");
 
@@ -66,7 +67,7 @@ fn timed_node_loses_its_power_and_twenty_containers_come_back_elsewhere() {
         println!("power loss, {}: failover {}", lab.runtime(), figures(spans.clone()));
         lab.assert_single_runner(&names);
         let first = Duration::from_nanos(spans.iter().copied().min().expect("twenty"));
-        assert!(first <= FAILOVER, "too slow: the first came back after {first:?}");
+        assert!(first <= FAILOVER, "too slow: back after {first:?}; the cut took {cutting:?}; {:?}", lab.fencings());
         // All nodes share this machine's processors for the twenty starts.
         let last = longest(&spans);
         assert!(last <= FAILOVER + Duration::from_secs(1), "too slow: the last came back after {last:?}");
