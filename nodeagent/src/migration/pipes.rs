@@ -14,11 +14,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::transfer::{client, words};
+use super::transfer::{BUSY_FOR_MAX, client, words};
 
 const PIECE_BYTES: usize = 256 << 10;
-/// A node that is this busy still counts as there.
-const PING_WITHIN: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// The receiving side of one transfer.
 pub struct Pipe {
@@ -112,7 +110,7 @@ pub async fn send(socket: Socket, receiver: &Receiver, sent: &AtomicU64) -> io::
     let (out, queued) = mpsc::channel(4);
     let first = PipePiece { ticket: receiver.ticket.to_be_bytes().to_vec().into(), ..PipePiece::default() };
     let _ = out.send(first).await;
-    let called = client(receiver, PING_WITHIN).await?.pipe(ReceiverStream::new(queued)).await;
+    let called = client(receiver, BUSY_FOR_MAX).await?.pipe(ReceiverStream::new(queued)).await;
     let mut pieces = called.map_err(broken)?.into_inner();
     let count = |piece: PipePiece| {
         sent.fetch_add(piece.data.len() as u64, Ordering::Relaxed);

@@ -38,6 +38,8 @@ const CONNECTS_WITHIN: Duration = Duration::from_secs(5);
 /// A peer that does not answer a ping in this time is gone, and the container runs on.
 const PING_EVERY: Duration = Duration::from_secs(1);
 const PING_WITHIN: Duration = Duration::from_secs(4);
+/// A node that is this busy still counts as there, if only files wait for it.
+pub(super) const BUSY_FOR_MAX: Duration = Duration::from_secs(30);
 /// Time for a sender of files to list them, and to connect.
 const FILES_BEGIN_WITHIN: Duration = Duration::from_secs(60 * 60);
 /// Longer than any preparation and pause. Limits what a stranger can hold. A call that is under way goes on.
@@ -159,7 +161,7 @@ impl Receivers {
             let _ = stream.set_nodelay(true);
             let (acceptor, accepted) = (acceptor.clone(), accepted.clone());
             tokio::spawn(async move {
-                if let Ok(Ok(connection)) = tokio::time::timeout(CONNECTS_WITHIN, acceptor.accept(stream)).await {
+                if let Ok(Ok(connection)) = tokio::time::timeout(BUSY_FOR_MAX, acceptor.accept(stream)).await {
                     let _ = accepted.send(Ok(connection)).await;
                 }
                 drop(turn);
@@ -323,7 +325,7 @@ impl Drop for Sender {
     }
 }
 
-/// Connects to a target, which counts as gone if it does not answer a ping within `patience`.
+/// Connects to a target, which counts as gone if it does not answer the handshake or a ping within `patience`.
 pub(super) async fn client(receiver: &Receiver, patience: Duration) -> io::Result<TransferServiceClient<Channel>> {
     let key = PublicKey(receiver.key[..].try_into().map_err(|_| io::Error::other("its key is malformed"))?);
     let endpoint = Endpoint::from_shared(format!("http://{}", receiver.address)).map_err(io::Error::other)?;
@@ -331,7 +333,8 @@ pub(super) async fn client(receiver: &Receiver, patience: Duration) -> io::Resul
         .http2_keep_alive_interval(PING_EVERY)
         .keep_alive_timeout(patience)
         .connect_timeout(patience.max(CONNECTS_WITHIN));
-    let channel = endpoint.connect_with_connector(Connector::new(Trust::of(vec![key]))).await;
+    let connector = Connector::new(Trust::of(vec![key])).shake_within(patience);
+    let channel = endpoint.connect_with_connector(connector).await;
     Ok(TransferServiceClient::new(channel.map_err(|error| io::Error::other(deepest(&error)))?))
 }
 
@@ -353,6 +356,18 @@ mod tests {
 
     use super::*;
     use crate::migration::checkpoint::image::Images;
+
+    #[test]
+    fn sender_of_files_waits_for_the_handshake_of_a_busy_target() {
+        let [target, source] = [(); 2].map(|()| {
+            tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("threads")
+        });
+        let pipe = Pipe { socket: "unused".into(), receive: Box::new(|| Ok(())) };
+        let receiver = Receivers::new(0).expect_files(target.handle(), Ipv4Addr::LOCALHOST.into(), pipe);
+
+        target.spawn(async { std::thread::sleep(tls::HANDSHAKE * 2) });
+        source.block_on(client(&receiver.expect("it listens"), BUSY_FOR_MAX)).expect("connected");
+    }
 
     #[test]
     fn memory_arrives_once_and_only_between_those_whom_the_leader_named() {

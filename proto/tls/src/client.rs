@@ -79,6 +79,8 @@ pub struct Connector {
     socket: Option<Arc<PathBuf>>,
     /// Time for the address to accept the connection, before the handshake.
     reach_within: Option<Duration>,
+    /// Time for the handshake, instead of [`HANDSHAKE`].
+    shake_within: Option<Duration>,
     /// How each address was reached last.
     reached: Arc<Mutex<BTreeMap<String, Reached>>>,
 }
@@ -126,6 +128,11 @@ impl Connector {
     /// Sets the time for an address to accept a connection. The handshake has a time of its own.
     pub fn reach_within(self, time: Duration) -> Connector {
         Connector { reach_within: Some(time), ..self }
+    }
+
+    /// Sets the time for the handshake, where no other address could be tried instead.
+    pub fn shake_within(self, time: Duration) -> Connector {
+        Connector { shake_within: Some(time), ..self }
     }
 
     pub fn trust(&self) -> &Trust {
@@ -191,7 +198,7 @@ impl Connector {
         let stream = self.dial(address).await?;
         let name = ServerName::try_from(key.id().server_name()).expect("hexadecimal digits and a domain are a name");
         let shaken = TlsConnector::from(self.config(key)).connect(name, stream);
-        match tokio::time::timeout(HANDSHAKE, shaken).await {
+        match tokio::time::timeout(self.shake_within.unwrap_or(HANDSHAKE), shaken).await {
             Ok(Ok(stream)) => Ok(Connection::Encrypted(Box::new(stream.into()))),
             Ok(Err(error)) => Err(NotConnected::Stranger(error)),
             Err(_) => Err(NotConnected::Silent),
