@@ -364,9 +364,17 @@ mod tests {
         });
         let pipe = Pipe { socket: "unused".into(), receive: Box::new(|| Ok(())) };
         let receiver = Receivers::new(0).expect_files(target.handle(), Ipv4Addr::LOCALHOST.into(), pipe);
+        let receiver = receiver.expect("it listens");
+        let (work, work_ends) = std::sync::mpsc::channel::<()>();
+        target.spawn(async move { work_ends.recv() });
 
-        target.spawn(async { std::thread::sleep(tls::HANDSHAKE * 2) });
-        source.block_on(client(&receiver.expect("it listens"), BUSY_FOR_MAX)).expect("connected");
+        source.block_on(async {
+            let mut connecting = std::pin::pin!(client(&receiver, BUSY_FOR_MAX));
+            let early = tokio::time::timeout(tls::HANDSHAKE * 2, &mut connecting).await;
+            assert!(early.is_err(), "it has not waited: {early:?}");
+            drop(work);
+            connecting.await.expect("connected");
+        });
     }
 
     #[test]

@@ -45,7 +45,8 @@ pub fn guard_ends_old_copies_right_after_a_pause(lab: &VmLab) {
         "awk 'NR > 1 && $1 > last + 5 { from = $2 } { last = $1; to = $2 } END { print from ? to - from : 0 }'";
     let seconds: f64 = node.run(&format!("{overlap} /run/alive")).trim().parse().expect("a number");
     println!("after the pause, two copies ran for {seconds:.2} s");
-    assert!(seconds < 4.0, "the old copy ran until the end of its lease, for {seconds} s");
+    // Without the guard, it ends soon after, when the server refuses its write.
+    assert!(seconds < 1.0, "the guard has not seen the pause: the old copy ran for {seconds} s");
     node.heal(&[Network::Heartbeats]);
     lab.await_node(name);
     assert_eq!(lab.faults("twice", "4.2"), NO_FAULTS);
