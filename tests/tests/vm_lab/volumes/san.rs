@@ -80,6 +80,7 @@ fn unsafe_luns_are_refused_and_left_as_they_are(lab: &VmLab) {
 
 fn equal_initiator_names_are_refused(lab: &VmLab) {
     // On one path the two would keep ending each other's session, so each takes another.
+    lab.ctl("template remove records");
     lab.ctl("storage remove own");
     for (node, path) in NODES.into_iter().zip(PATHS) {
         lab.node(node).run(
@@ -89,7 +90,7 @@ fn equal_initiator_names_are_refused(lab: &VmLab) {
         lab.on_session(node, path, "--login");
         lab.await_paths(node, 1);
     }
-    assert_refuses(lab, SPARE_LUN, "node-1 and node-2 have the same initiator name");
+    assert_refuses(lab, SPARE_LUN, "have the same initiator name, iqn.2000-01.test:1");
 }
 
 fn lost_path_and_reboot_of_the_array_restart_nothing(lab: &VmLab) {
