@@ -15,11 +15,13 @@ fn on_spare(arguments: &str) -> String {
 }
 
 #[track_caller]
-fn assert_refuses(lab: &VmLab, device: &str, words: &str) {
+fn assert_refuses(lab: &VmLab, device: &str, words: &str) -> String {
     let before = lab.checksum_of_luns();
-    assert_says(&lab.try_ctl(&format!("{ADD_SPARE} {device}")).expect_err("it is refused"), words);
+    let refusal = lab.try_ctl(&format!("{ADD_SPARE} {device}")).expect_err("it is refused");
+    assert_says(&refusal, words);
     before.assert_unchanged(lab);
     assert!(!lab.ctl("storage list").contains("spare"));
+    refusal
 }
 
 fn unsafe_luns_are_refused_and_left_as_they_are(lab: &VmLab) {
@@ -79,9 +81,9 @@ fn unsafe_luns_are_refused_and_left_as_they_are(lab: &VmLab) {
 }
 
 fn equal_initiator_names_are_refused(lab: &VmLab) {
-    // On one path the two would keep ending each other's session, so each takes another.
     lab.ctl("template remove records");
     lab.ctl("storage remove own");
+    // On one path the two would keep ending each other's session, so each takes another.
     for (node, path) in NODES.into_iter().zip(PATHS) {
         lab.node(node).run(
             "while dmsetup ls | grep -q quorate-; do sleep 1; done; iscsiadm -m node --logout; pkill iscsid; sleep 2
@@ -90,7 +92,8 @@ fn equal_initiator_names_are_refused(lab: &VmLab) {
         lab.on_session(node, path, "--login");
         lab.await_paths(node, 1);
     }
-    assert_refuses(lab, SPARE_LUN, "have the same initiator name, iqn.2000-01.test:1");
+    let refusal = assert_refuses(lab, SPARE_LUN, "have the same initiator name, iqn.2000-01.test:1");
+    NODES.iter().for_each(|node| assert_says(&refusal, node));
 }
 
 fn lost_path_and_reboot_of_the_array_restart_nothing(lab: &VmLab) {
