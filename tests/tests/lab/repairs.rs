@@ -42,6 +42,8 @@ fn a_broken_or_deleted_container_comes_back_on_every_folder_storage() {
             lab.line(&format!("container cp {name}:/data/note {file}"));
             lab.line(&format!("container cp {file} {name}:/etc/note"));
             says(lab, &format!("container cp {name}:/srv {file}.srv"), "would lack its files");
+            let refused = lab.line(&format!("container show {name}"))["container"].take();
+            assert_eq!(refused["state"], "CONTAINER_STATE_STOPPED", "a refused copy has left its rescue open");
             says(lab, &format!("container cp {}/media {name}:/srv", lab.dir.display()), "Read-only");
             let _ = say(lab, &format!("container cp {file} {name}:/etc/link"));
             assert!(fs::metadata(format!("{file}.outside")).is_err(), "a link has led out of the container");

@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
-use proto::v1::{self, ContainerState, DesiredState};
+use proto::v1::{self, ContainerState, DesiredState, exec_request};
 
 use super::display::state;
 use super::exec::{self, Exec};
 use super::get;
+use crate::client::Failure;
 use crate::commands::waiting;
 use crate::errors::CliError;
 use crate::progress::with_spinner;
@@ -115,8 +116,19 @@ async fn in_rescue(
     session.order(request, &format!("open the files of {container}")).await?;
     with_spinner(|| format!("opening the files of {container}"), until_open(session, container)).await?;
     let visited = visit.await;
+    // A refusal by a member never reaches the node, which would keep the rescue open for its first visitor.
+    if visited.as_ref().is_err_and(|error| error.is::<Failure>()) {
+        enter_and_leave(session, container).await;
+    }
     until_closed(session, container).await;
     visited
+}
+
+/// Ends a rescue unless it has other visitors, whom a stop would throw out.
+async fn enter_and_leave(session: &Session, container: &str) {
+    let start = v1::ExecStart { container: container.to_owned(), command: vec!["true".into()], ..Default::default() };
+    // If this fails too, the rescue has ended already, or ends by its time limit.
+    let _ = session.client.exec(container, exec_request::Message::Start(start), false).await;
 }
 
 async fn until_open(session: &Session, container: &str) -> Result<()> {
