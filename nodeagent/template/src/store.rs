@@ -137,13 +137,17 @@ impl Store {
     /// Reads a template again and compares it with its digest. Errs with the differences.
     pub fn verify(&self, digest: &Digest, meter: &Meter<'_>) -> Result<StoredTemplate, ImportError> {
         let (compared, mark) = (self.compare(digest, meter), self.place(digest).join(DAMAGED));
+        // Other nodes may verify the same copy at this time, and set or remove the mark first.
         match &compared {
-            Ok(_) if mark.exists() => fs::remove_file(&mark).map_err(ImportError::io("remove", &mark))?,
+            Ok(_) if mark.exists() => match fs::remove_file(&mark) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                removed => removed.map_err(ImportError::io("remove", &mark))?,
+            },
             // A file that cannot be read now may be sound.
             Err(ImportError::Entry { source: crate::error::EntryError::Io { .. }, .. }) => {}
             // The mark is empty, so that it fits on a full storage.
             Err(ImportError::TemplateDamaged { .. } | ImportError::Entry { .. }) if !mark.exists() => {
-                write_file(&mark, &[])?;
+                File::create(&mark).and_then(|file| file.sync_all()).map_err(ImportError::io("write", &mark))?;
                 sync(&self.place(digest))?;
             }
             _ => {}

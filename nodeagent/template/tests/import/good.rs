@@ -4,6 +4,8 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::process::Command;
+use std::sync::Barrier;
+use std::thread;
 
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, unmount};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
@@ -227,6 +229,27 @@ fn leftovers_of_an_import_that_crashed_are_removed_by_the_next_and_those_of_othe
     fixture.import_tar(&archived()).expect("imports");
     assert!(!templates.join(".new-n1-1-0").exists());
     assert!(templates.join(".new-n2-1-0").exists());
+}
+
+#[test]
+fn nodes_that_verify_a_template_at_once_all_get_the_verdict() {
+    let fixture = Fixture::new();
+    let imported = fixture.import_tar(&archived()).expect("imports");
+    let (stranger, together) = (fixture.root(&imported).join("etc/new"), Barrier::new(4));
+    let verdicts = || {
+        let verify = || (together.wait(), verified(&fixture, &imported.digest)).1;
+        thread::scope(|nodes| [(); 4].map(|()| nodes.spawn(verify)).map(|node| node.join().expect("it ends")))
+    };
+    for _ in 0..100 {
+        fs::write(&stranger, b"").expect("write");
+        for verdict in verdicts() {
+            assert!(matches!(verdict, Err(ImportError::TemplateDamaged { .. })), "{verdict:?}");
+        }
+        fs::remove_file(&stranger).expect("remove");
+        for verdict in verdicts() {
+            verdict.expect("it is sound again");
+        }
+    }
 }
 
 #[test]
