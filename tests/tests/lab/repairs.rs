@@ -41,9 +41,16 @@ fn a_broken_or_deleted_container_comes_back_on_every_folder_storage() {
             lab.line(&format!("backup restore {name} --path /bin/busybox"));
             lab.line(&format!("container cp {name}:/data/note {file}"));
             lab.line(&format!("container cp {file} {name}:/etc/note"));
-            says(lab, &format!("container cp {name}:/srv {file}.srv"), "would lack its files");
-            let refused = lab.line(&format!("container show {name}"))["container"].take();
-            assert_eq!(refused["state"], "CONTAINER_STATE_STOPPED", "a refused copy has left its rescue open");
+            for (line, refusal) in [
+                (format!("container cp {name}:/srv {file}.srv"), "would lack its files"),
+                (format!("container cp {file} {name}:/srv/media/song"), "/srv/media"),
+                (format!("container rescue {name} -- echo{}", " x".repeat(2_000)), "1024"),
+            ] {
+                let said = say(lab, &line).expect_err("a member refuses it");
+                assert!(said.rsplit_once("]: ").is_some_and(|(_, error)| error.contains(refusal)), "{said}");
+                let state = lab.line(&format!("container show {name}"))["container"]["state"].take();
+                assert_eq!(state, "CONTAINER_STATE_STOPPED", "the rescue is left open after: {refusal}");
+            }
             says(lab, &format!("container cp {}/media {name}:/srv", lab.dir.display()), "Read-only");
             let _ = say(lab, &format!("container cp {file} {name}:/etc/link"));
             assert!(fs::metadata(format!("{file}.outside")).is_err(), "a link has led out of the container");
